@@ -12,19 +12,19 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::driver::{self, NodeError};
-use crate::monitor::{Board, Monitor, metrics, queries};
-use crate::reload::{Load, Reloader};
-use crate::server::access::{self, Access};
-use crate::server::remote::{self, RemoteError};
-use crate::server::{ApiError, Served};
-use crate::web::Site;
-use crate::{http, listing, server};
+use crate::monitor::{Monitor, MonitorState, metrics, query_handler};
+use crate::reload::{ConfigLoader, Reloader};
+use crate::server::remote::{self, RemoteListenerError};
+use crate::server::web_auth::{self, WebAuth};
+use crate::server::{ApiServerError, ApiState};
+use crate::web::WebUi;
+use crate::{http, server, server_list};
 use baton_host::config::{Config, MonitoringConfig};
 use baton_host::keys::{self, KeyError, KeyFile};
-use baton_service::shim::exec::ShimProgram;
+use baton_service::shim::client::ShimCommand;
 
 /// Pause between two attempts to make the API's socket on a full disk.
-const ROOM_SOUGHT_EVERY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reason why the daemon has ended.
 #[derive(Debug, thiserror::Error)]
@@ -34,10 +34,10 @@ pub enum DaemonError {
     Node(#[from] NodeError),
     /// The API has failed.
     #[error(transparent)]
-    Api(#[from] ApiError),
+    Api(#[from] ApiServerError),
     /// Deployments from outside the mesh cannot be accepted.
     #[error(transparent)]
-    Remote(#[from] RemoteError),
+    Remote(#[from] RemoteListenerError),
     /// The port for Prometheus cannot be used.
     #[error("cannot offer metrics on {0}: {1}; set metrics_listen")]
     Metrics(SocketAddr, std::io::Error),
@@ -55,32 +55,32 @@ pub enum DaemonError {
 /// # Errors
 /// See [`DaemonError`].
 #[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
-pub fn run(config: Config, load: Load) -> BoxFuture<'static, Result<(), DaemonError>> {
+pub fn run(config: Config, load: ConfigLoader) -> BoxFuture<'static, Result<(), DaemonError>> {
     Box::pin(run_node(config, load))
 }
 
-async fn run_node(mut config: Config, load: Load) -> Result<(), DaemonError> {
+async fn run_node(mut config: Config, load: ConfigLoader) -> Result<(), DaemonError> {
     config.monitoring.web_sign_in = Some(
-        config.monitoring.web_sign_in.unwrap_or(access::is_new_installation(&config.data_dir)),
+        config.monitoring.web_sign_in.unwrap_or(web_auth::is_new_installation(&config.data_dir)),
     );
-    let present = Arc::new(config.clone());
+    let current_config = Arc::new(config.clone());
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
     let monitoring = config.monitoring.clone();
-    let board = Board::new(&config);
-    let answerer = queries::answerer(config.clone(), Arc::clone(&board));
-    let (handle, node) = driver::start(config, ShimProgram::default(), answerer).await?;
-    let monitor = Monitor::start(handle.clone(), board, &present);
-    tokio::spawn(crate::own_nginx::follow(handle.clone(), Arc::clone(&present)));
-    tokio::spawn(crate::old_sites::report(handle.clone(), Arc::clone(&present)));
-    let reloader = Reloader { load, present, node: handle.clone() };
-    tokio::spawn(reloader.clone().follow_definitions());
-    let served = Served { monitor, access: Access::default(), reloader };
-    serve_page_and_metrics(&served, monitoring).await?;
+    let monitor_state = MonitorState::new(&config);
+    let query_handler = query_handler::query_handler(config.clone(), Arc::clone(&monitor_state));
+    let (handle, node) = driver::start(config, ShimCommand::default(), query_handler).await?;
+    let monitor = Monitor::start(handle.clone(), monitor_state, &current_config);
+    tokio::spawn(crate::local_nginx::run(handle.clone(), Arc::clone(&current_config)));
+    tokio::spawn(crate::legacy_sites::report(handle.clone(), Arc::clone(&current_config)));
+    let reloader = Reloader { load, current: current_config, node: handle.clone() };
+    tokio::spawn(reloader.clone().watch_definitions());
+    let api_state = ApiState { monitor, access: WebAuth::default(), reloader };
+    serve_web_and_metrics(&api_state, monitoring).await?;
     tokio::task::spawn_blocking(baton_source::checkouts::delete_abandoned);
-    listing::start(handle.clone(), socket.clone())?;
+    server_list::start(handle.clone(), socket.clone())?;
     crate::domains::start(handle.clone())?;
-    let api = serve_api(socket, served);
+    let api = serve_api(socket, api_state);
     if let Some(address) = remote_listen {
         let key = keys::load_or_create(&data_dir, KeyFile::Node)?;
         let remote = remote::serve(address, key.seed(), &data_dir, handle.clone()).await?;
@@ -88,38 +88,38 @@ async fn run_node(mut config: Config, load: Load) -> Result<(), DaemonError> {
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let asked_to_end = async {
+    let shutdown_signal = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        handle.end_services_at_shutdown().await;
+        handle.stop_services_at_shutdown().await;
     };
     tokio::select! {
         result = node => result.map_err(DaemonError::from),
         result = api => result.map_err(DaemonError::from),
-        () = asked_to_end => Ok(()),
+        () = shutdown_signal => Ok(()),
     }
 }
 
 /// Serves the API. Its socket needs an inode, and without one the node must still answer the balancer.
-async fn serve_api(socket: PathBuf, served: Served) -> Result<(), ApiError> {
-    let mut told = false;
+async fn serve_api(socket: PathBuf, api_state: ApiState) -> Result<(), ApiServerError> {
+    let mut is_logged = false;
     loop {
-        match server::serve(socket.clone(), served.clone()) {
-            Err(error) if error.is_for_lack_of_room() => {
-                if !std::mem::replace(&mut told, true) {
+        match server::serve(socket.clone(), api_state.clone()) {
+            Err(error) if error.is_disk_full() => {
+                if !std::mem::replace(&mut is_logged, true) {
                     tracing::error!(%error, "the disk has no room or no inodes left, and commands work again when it has");
                 }
-                tokio::time::sleep(ROOM_SOUGHT_EVERY).await;
+                tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
             }
             api => return api?.await,
         }
     }
 }
 
-async fn serve_page_and_metrics(
-    Served { monitor, access, .. }: &Served,
+async fn serve_web_and_metrics(
+    ApiState { monitor, access, .. }: &ApiState,
     config: MonitoringConfig,
 ) -> Result<(), DaemonError> {
     let metrics = Router::new().route("/metrics", get(metrics::scrape)).with_state(monitor.clone());
@@ -131,8 +131,8 @@ async fn serve_page_and_metrics(
     let Some(address) = config.web_listen else { return Ok(()) };
     // The page is on by default, so another program on its port must not keep the daemon from starting.
     if let Some(listener) = access.bind(address).await {
-        let site = Site::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
-            .needing_sign_in(config.web_sign_in == Some(true));
+        let site = WebUi::new(Arc::new(monitor.clone()), access.clone(), config.web_names)
+            .with_sign_in_required(config.web_sign_in == Some(true));
         tokio::spawn(site.serve(listener, metrics));
     }
     Ok(())

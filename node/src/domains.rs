@@ -15,45 +15,46 @@ use baton_rollout::domain::Domain;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
-use baton_balancer::configuration::mandate::{self, Mandate};
-use baton_balancer::domains::keeper::Keeper;
-use baton_balancer::domains::{Grant, Site};
+use baton_balancer::domains::manager::CertificateManager;
+use baton_balancer::domains::{ManagedSite, SiteGrant};
+use baton_balancer::haproxy_config::managed_upstream::{self, ManagedUpstream};
 use baton_host::config::BalancerKind;
-use baton_host::connection::who_answers;
+use baton_host::connection::identify_node;
 
 /// Pause between two looks at the domains.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause before another balancer is asked for its key again, if it has not answered.
-const PROVE_EVERY: Duration = Duration::from_secs(5);
+const KEY_PROOF_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time in which certbot replaces the links to a certificate.
-const RENEWED_WITHIN: Duration = Duration::from_secs(1);
+const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time for which certificates wait until the other balancers are known.
-const OTHERS_KNOWN_WITHIN: Duration = Duration::from_secs(15);
+const OTHER_BALANCERS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for the site of another group to give up a domain.
-const MOVES_WITHIN: Duration = Duration::from_secs(30);
+const DOMAIN_MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the loop on a thread of its own, because it waits for locks and for certbot.
 pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
-    let of_nginx = node.balancer.groups().filter(|(_, kind)| *kind == BalancerKind::Nginx);
-    let mut fronts = Vec::from_iter(of_nginx.map(|(group, _)| Front::new(&node, group)));
-    if fronts.is_empty() {
+    let nginx_groups = node.balancer.groups().filter(|(_, kind)| *kind == BalancerKind::Nginx);
+    let mut updaters =
+        Vec::from_iter(nginx_groups.map(|(group, _)| SiteUpdater::new(&node, group)));
+    if updaters.is_empty() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut run = async move || {
         loop {
-            for front in &mut fronts {
-                let error = front.look(&node).await.err();
-                if let Some(error) = error.as_ref().filter(|_| error != front.logged) {
-                    tracing::error!(group = %front.group, error, "the site does not follow its domains");
+            for updater in &mut updaters {
+                let error = updater.poll(&node).await.err();
+                if let Some(error) = error.as_ref().filter(|_| error != updater.last_logged_error) {
+                    tracing::error!(group = %updater.group, error, "the site does not follow its domains");
                 }
-                front.logged = error;
+                updater.last_logged_error = error;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     std::thread::Builder::new()
@@ -63,100 +64,103 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
 }
 
 /// Part of the log for a balancer that an order has named.
-struct Wish {
+struct DesiredDomains {
     domains: GroupDomains,
-    asked_at: LogIndex,
+    requested_at: LogIndex,
     reported: CertificateReport,
     /// Other balancers that an order has named. One that has named itself could get certificates for the domains otherwise.
-    others: BTreeMap<NodeId, Vec<NodeAddress>>,
+    other_balancers: BTreeMap<NodeId, Vec<NodeAddress>>,
 }
 
-impl Wish {
-    fn of(this: &Node, name: &GroupName) -> Option<Self> {
-        let (cluster, me) = (this.cluster(), this.id());
+impl DesiredDomains {
+    fn for_group(node_state: &Node, name: &GroupName) -> Option<Self> {
+        let (cluster, me) = (node_state.cluster(), node_state.id());
         let group = cluster
             .groups()
             .get(name)
-            .filter(|it| it.lists_balancer(me) && this.agent().has_current_log())?;
+            .filter(|group| group.lists_balancer(me) && node_state.agent().has_current_log())?;
         let (definition, state) = (group.settings.definition.as_ref()?, &group.balancers);
         let others = definition.balancers.iter().filter(|it| **it != me && !state.off.contains(it));
         Some(Self {
             domains: definition.domains.clone()?,
-            asked_at: state.asked_at,
+            requested_at: state.asked_at,
             reported: state.certificates.get(&me).map(|it| it.report.clone()).unwrap_or_default(),
-            others: others
-                .filter_map(|it| Some((*it, cluster.members().get(it)?.addresses.clone())))
+            other_balancers: others
+                .filter_map(|balancer| {
+                    Some((*balancer, cluster.members().get(balancer)?.addresses.clone()))
+                })
                 .collect_map(),
         })
     }
 }
 
 /// State of the site of one group.
-struct Front {
+struct SiteUpdater {
     group: GroupName,
-    keeper: Keeper,
+    certificates: CertificateManager,
     /// Time since which the site has a grant, and the other balancers are not all known.
-    lacks_others_since: Option<Instant>,
+    others_unknown_since: Option<Instant>,
     /// Time of the last change of the site.
     changed_at: Instant,
     /// Last order that the keeper knows of.
-    asked_at: LogIndex,
+    requested_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
     proofs: BTreeMap<NodeId, (Instant, Vec<NodeAddress>, Vec<IpAddr>)>,
     /// Site without domains, as this machine and its nginx allow it.
-    empty: Option<Site>,
-    logged: Option<String>,
+    empty_site: Option<ManagedSite>,
+    last_logged_error: Option<String>,
 }
 
-impl Front {
+impl SiteUpdater {
     fn new(node: &NodeHandle, group: &GroupName) -> Self {
-        let keeper = Keeper::new(&node.data_dir, group);
+        let keeper = CertificateManager::new(&node.data_dir, group);
         Self {
             group: group.clone(),
-            keeper,
-            lacks_others_since: None,
+            certificates: keeper,
+            others_unknown_since: None,
             changed_at: Instant::now(),
-            asked_at: LogIndex::default(),
+            requested_at: LogIndex::default(),
             proofs: BTreeMap::new(),
-            empty: None,
-            logged: None,
+            empty_site: None,
+            last_logged_error: None,
         }
     }
 
-    async fn look(&mut self, node: &NodeHandle) -> Result<(), String> {
+    async fn poll(&mut self, node: &NodeHandle) -> Result<(), String> {
         let name = self.group.clone();
-        let seen = node.look(move |this, _| {
+        let snapshot = node.inspect(move |node_state, _| {
             (
-                Wish::of(this, &name),
-                this.agent().has_current_log() && !this.cluster().groups().contains_key(&name),
+                DesiredDomains::for_group(node_state, &name),
+                node_state.agent().has_current_log()
+                    && !node_state.cluster().groups().contains_key(&name),
             )
         });
-        let Some((wish, is_removed)) = seen.await else { return Ok(()) };
+        let Some((desired, is_removed)) = snapshot.await else { return Ok(()) };
         if is_removed {
-            return self.end(node).await;
+            return self.remove_site(node).await;
         }
-        if let Some(wish) =
-            wish.as_ref().filter(|it| it.asked_at > self.asked_at.max(it.reported.answers))
-        {
-            self.asked_at = wish.asked_at;
-            self.keeper.hurry();
+        if let Some(desired) = desired.as_ref().filter(|desired| {
+            desired.requested_at > self.requested_at.max(desired.reported.answers)
+        }) {
+            self.requested_at = desired.requested_at;
+            self.certificates.reset_backoff();
         }
-        let states = self.work(node, wish.as_ref()).await;
-        let Some(wish) = wish else { return states.map(drop) };
-        let granted = Grant::load(&self.group).ok().flatten().map(|it| it.domains);
-        let differs = granted.filter(|it| {
-            it.has_own_certificate != wish.domains.has_own_certificate
-                || it.names.iter().any(|it| !wish.domains.names.contains(it))
+        let states = self.update_certificates(node, desired.as_ref()).await;
+        let Some(desired) = desired else { return states.map(drop) };
+        let granted = SiteGrant::load(&self.group).ok().flatten().map(|it| it.domains);
+        let differs = granted.filter(|granted| {
+            granted.has_own_certificate != desired.domains.has_own_certificate
+                || granted.names.iter().any(|it| !desired.domains.names.contains(it))
         });
         let state_of = |domain: &Domain| {
-            let (urgency, words) = match &states {
+            let (urgency, message) = match &states {
                 Ok(_) if differs.is_some() => (
                     Urgency::Awaited,
                     format!(
                         "nginx is prepared for other domains or another certificate than {0} has. Run there: baton server prepare -g {0} --domain {1} --certificate {2}",
                         self.group,
-                        wish.domains.describe().replace(' ', ""),
-                        if wish.domains.has_own_certificate { "FILE" } else { "none" }
+                        desired.domains.describe().replace(' ', ""),
+                        if desired.domains.has_own_certificate { "FILE" } else { "none" }
                     ),
                 ),
                 Ok(states) if states.contains_key(domain) => {
@@ -167,63 +171,69 @@ impl Front {
                     format!(
                         "nginx has no site for {domain}: baton group set {} --domain {}",
                         self.group,
-                        wish.domains.describe().replace(' ', "")
+                        desired.domains.describe().replace(' ', "")
                     ),
                 ),
-                Err(why) => (Urgency::Overdue, format!("baton cannot look after {domain}: {why}")),
+                Err(reason) => {
+                    (Urgency::Overdue, format!("baton cannot look after {domain}: {reason}"))
+                }
             };
-            Some(CertificateState { valid_until: None, trouble: Some((urgency, words)) })
+            Some(CertificateState { valid_until: None, trouble: Some((urgency, message)) })
         };
-        let domains = wish
+        let domains = desired
             .domains
             .names
             .iter()
             .map(|it| Some((it.clone(), state_of(it)?)))
             .collect::<Option<_>>();
-        let report = domains.map(|domains| CertificateReport { answers: wish.asked_at, domains });
-        if let Some(report) = report.filter(|it| *it != wish.reported) {
+        let report =
+            domains.map(|domains| CertificateReport { answers: desired.requested_at, domains });
+        if let Some(report) = report.filter(|it| *it != desired.reported) {
             // The next look repeats a report that has not reached the log.
-            let _ = node.operate(Operation::ReportCertificates(self.group.clone(), report)).await;
+            let _ = node.submit(Operation::ReportCertificates(self.group.clone(), report)).await;
         }
         states.map(drop)
     }
 
     /// Ends the site of a removed group with its grant, which a later group of this name must not inherit. A new grant waits for its group.
-    async fn end(&mut self, node: &NodeHandle) -> Result<(), String> {
-        let site = Mandate::load(&node.data_dir, &self.group).ok().flatten().and_then(|it| it.site);
-        if site.is_some_and(|site| site.serves()) {
-            Grant::withdraw(&self.group)?;
+    async fn remove_site(&mut self, node: &NodeHandle) -> Result<(), String> {
+        let site = ManagedUpstream::load(&node.data_dir, &self.group)
+            .ok()
+            .flatten()
+            .and_then(|it| it.site);
+        if site.is_some_and(|site| site.serves_requests()) {
+            SiteGrant::remove(&self.group)?;
         }
-        self.follow(node, None, None).await.map(drop)
+        self.update_site(node, None, None).await.map(drop)
     }
 
     /// Returns the state of each domain that root has granted; `None` for one whose state is about to change.
-    async fn work(
+    async fn update_certificates(
         &mut self,
         node: &NodeHandle,
-        wish: Option<&Wish>,
+        desired: Option<&DesiredDomains>,
     ) -> Result<BTreeMap<Domain, Option<CertificateState>>, String> {
-        let grant = Grant::load(&self.group)?;
-        let is_changed = self.follow(node, grant.as_ref(), wish).await?;
+        let grant = SiteGrant::load(&self.group)?;
+        let is_changed = self.update_site(node, grant.as_ref(), desired).await?;
         if is_changed {
             self.changed_at = Instant::now();
         }
         // This loop stands still while certbot runs. A site without the other balancers would refuse their challenges for that long.
-        let knows_others = wish.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
-        let since = self.lacks_others_since.unwrap_or_else(Instant::now);
-        self.lacks_others_since = (grant.is_some() && !knows_others).then_some(since);
-        let awaits_others = !knows_others && since.elapsed() < OTHERS_KNOWN_WITHIN;
+        let knows_others = desired.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
+        let since = self.others_unknown_since.unwrap_or_else(Instant::now);
+        self.others_unknown_since = (grant.is_some() && !knows_others).then_some(since);
+        let awaits_others = !knows_others && since.elapsed() < OTHER_BALANCERS_TIMEOUT;
         let mut states = BTreeMap::new();
         for (grant, domain) in
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
         {
             // nginx loads a new site first.
-            let is_moving = Grant::of_others(&self.group)
-                .iter()
-                .any(|other| other.is_serving(domain) && self.changed_at.elapsed() < MOVES_WITHIN);
+            let is_moving = SiteGrant::load_others(&self.group).iter().any(|other| {
+                other.is_serving(domain) && self.changed_at.elapsed() < DOMAIN_MOVE_TIMEOUT
+            });
             let state = match is_changed || awaits_others || is_moving {
                 true => None,
-                false => self.keeper.step(grant, domain).await?,
+                false => self.certificates.step(grant, domain).await?,
             };
             states.insert(domain.clone(), state);
         }
@@ -231,72 +241,77 @@ impl Front {
     }
 
     /// Stores the site that nginx is to have. Returns whether it has changed.
-    async fn follow(
+    async fn update_site(
         &mut self,
         node: &NodeHandle,
-        grant: Option<&Grant>,
-        wish: Option<&Wish>,
+        grant: Option<&SiteGrant>,
+        desired: Option<&DesiredDomains>,
     ) -> Result<bool, String> {
         let group = self.group.clone();
         let load = || {
-            Mandate::load(&node.data_dir, &group)
+            ManagedUpstream::load(&node.data_dir, &group)
                 .map_err(|error| format!("its record of --apply: {error}"))
         };
         let Some(before) = load()?.map(|it| it.site) else { return Ok(false) };
         let known = before.as_ref().map(|it| it.others.clone()).unwrap_or_default();
         let site = match grant {
             Some(grant) => {
-                let others = match wish {
-                    Some(wish) => self.find(&wish.others, &known).await,
+                let others = match desired {
+                    Some(desired) => self.verify_balancers(&desired.other_balancers, &known).await,
                     None => known,
                 };
-                let empty =
-                    Site { others, ..self.empty.get_or_insert_with(|| Site::empty(grant)).clone() };
-                let served = |it: &Site| {
-                    it.domains
+                let empty = ManagedSite {
+                    others,
+                    ..self.empty_site.get_or_insert_with(|| ManagedSite::empty(grant)).clone()
+                };
+                let served = |site: &ManagedSite| {
+                    site.domains
                         .iter()
-                        .filter(|(domain, it)| it.is_some() && grant.domains.names.contains(domain))
+                        .filter(|(domain, certificate)| {
+                            certificate.is_some() && grant.domains.names.contains(domain)
+                        })
                         .count()
                 };
-                if served(&empty.clone().following(&group, grant))
+                if served(&empty.clone().with_grant(&group, grant))
                     < before.as_ref().map_or(0, served)
                 {
-                    tokio::time::sleep(RENEWED_WITHIN).await;
+                    tokio::time::sleep(RENEWAL_GRACE_PERIOD).await;
                 }
                 // A domain that moves stays until the site of its new group has it.
-                let is_on_its_way = |domain: &Domain| {
+                let is_moving = |domain: &Domain| {
                     !grant.domains.names.contains(domain)
-                        && Grant::of_others(&group).iter().any(|other| {
+                        && SiteGrant::load_others(&group).iter().any(|other| {
                             other.domains.names.contains(domain) && !other.is_serving(domain)
                         })
                 };
-                let mut site = empty.following(&group, grant);
+                let mut site = empty.with_grant(&group, grant);
                 site.domains.extend(
                     before
                         .iter()
                         .flat_map(|it| &it.domains)
-                        .filter(|(domain, _)| is_on_its_way(domain))
+                        .filter(|(domain, _)| is_moving(domain))
                         .cloned(),
                 );
                 Some(site)
             }
-            None => before.clone().map(|it| Site {
+            None => before.clone().map(|site| ManagedSite {
                 domains: Vec::new(),
                 behind: None,
                 is_default_server: false,
-                ..it
+                ..site
             }),
         };
         if site == before {
             return Ok(false);
         }
-        let _lock = mandate::lock(&node.data_dir).map_err(|error| error.to_string())?;
-        let stored = load()?.map(|it| Mandate { site, ..it }.store(&node.data_dir, &group));
+        let _lock = managed_upstream::lock(&node.data_dir).map_err(|error| error.to_string())?;
+        let stored = load()?
+            .map(|upstream| ManagedUpstream { site, ..upstream }.store(&node.data_dir, &group));
         stored.unwrap_or(Ok(())).map(|()| true).map_err(|error| error.to_string())
     }
 
     /// Returns the addresses at which the other balancers have proved their keys. One that does not answer keeps its `known` ones.
-    async fn find(
+    async fn verify_balancers(
         &mut self,
         others: &BTreeMap<NodeId, Vec<NodeAddress>>,
         known: &BTreeMap<NodeId, Vec<IpAddr>>,
@@ -304,20 +319,21 @@ impl Front {
         let mut earlier = std::mem::take(&mut self.proofs);
         let attempts = others.iter().map(|(node, addresses)| {
             let kept = earlier.remove(node).filter(|(at, tried, found)| {
-                tried == addresses && (!found.is_empty() || at.elapsed() < PROVE_EVERY)
+                tried == addresses && (!found.is_empty() || at.elapsed() < KEY_PROOF_RETRY_INTERVAL)
             });
             async move {
                 if let Some(proof) = kept {
                     return (*node, proof);
                 }
-                let answers = join_all(addresses.iter().map(|it| who_answers(it.as_str()))).await;
-                let own = answers.into_iter().flatten().filter(|(who, _)| who == node);
+                let responses =
+                    join_all(addresses.iter().map(|it| identify_node(it.as_str()))).await;
+                let matching = responses.into_iter().flatten().filter(|(who, _)| who == node);
                 (
                     *node,
                     (
                         Instant::now(),
                         addresses.clone(),
-                        own.map(|(_, at)| at.ip().to_canonical()).collect(),
+                        matching.map(|(_, at)| at.ip().to_canonical()).collect(),
                     ),
                 )
             }

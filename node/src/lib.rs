@@ -1,21 +1,21 @@
 //! Daemon: sockets, disk, processes and the local API around the state machines of `baton-protocol`.
 
 pub mod daemon;
-pub mod disk;
+mod disk_reserve;
 mod domains;
 pub mod driver;
 mod gates;
 mod http;
-pub mod joining;
-mod listing;
+pub mod join;
+mod legacy_sites;
+mod local_nginx;
 pub mod monitor;
-mod old_sites;
-mod own_nginx;
 pub mod reload;
-mod reserve;
+pub mod restore;
 pub mod server;
+mod server_list;
 mod site_visitor;
-pub mod succession;
+pub mod state_db;
 pub mod web;
 
 /// Version of baton.

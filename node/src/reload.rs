@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use crate::driver::NodeHandle;
 use baton_host::config::Config;
-use baton_service::kind::Init;
-use baton_service::services::{groups_of, lost_slot};
+use baton_service::kind::InitSystem;
+use baton_service::services::{classify_groups, find_orphaned_slot};
 
 /// Shortest pause between two looks at the definitions in the log.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const DEFINITIONS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Pause after definitions could not be applied.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Function that reads the configuration as the next daemon would.
-pub type Load = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
+pub type ConfigLoader = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
 
 /// Means to start the daemon again. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reloader {
-    pub(crate) load: Load,
-    pub(crate) present: Arc<Config>,
+    pub(crate) load: ConfigLoader,
+    pub(crate) current: Arc<Config>,
     pub(crate) node: NodeHandle,
 }
 
@@ -32,22 +32,24 @@ impl Reloader {
     /// Lets the daemon start again, unless its configuration is wrong.
     pub(crate) async fn reload(&self) -> Result<(), String> {
         let checked = (self.load)().and_then(|next| self.check(&next));
-        checked.map_err(|why| format!("{why}\nThe daemon goes on with its old settings"))?;
+        checked.map_err(|reason| format!("{reason}\nThe daemon goes on with its old settings"))?;
         self.node.reload().await;
         Ok(())
     }
 
     /// Refuses a configuration with which the next daemon would not start, or would be another node.
     fn check(&self, next: &Config) -> Result<(), String> {
-        if (&next.data_dir, &next.run_dir) != (&self.present.data_dir, &self.present.run_dir) {
+        if (&next.data_dir, &next.run_dir) != (&self.current.data_dir, &self.current.run_dir) {
             return Err("data_dir and run_dir change only with a restart of the daemon".to_owned());
         }
-        groups_of(next, Init::here())
-            .map_err(|it| crate::driver::NodeError::NeedsSystemd(it).to_string())?;
-        if let Some(group) = lost_slot(next, &self.node.store()).map_err(|it| it.to_string())? {
+        classify_groups(next, InitSystem::detect())
+            .map_err(|group| crate::driver::NodeError::NeedsSystemd(group).to_string())?;
+        if let Some(group) =
+            find_orphaned_slot(next, &self.node.store()).map_err(|it| it.to_string())?
+        {
             return Err(crate::driver::NodeError::SlotInUse(group).to_string());
         }
-        let (old, new) = (addresses(&self.present), addresses(next));
+        let (old, new) = (listen_addresses(&self.current), listen_addresses(next));
         for (at, address) in new.iter().enumerate() {
             if new.iter().take(at).any(|it| it == address && it.port() != 0) {
                 return Err(format!("two keys have the address {address}"));
@@ -62,31 +64,31 @@ impl Reloader {
     }
 
     /// Keeps the stored definitions equal to those in the log, and reloads once they change a group of this node.
-    pub(crate) async fn follow_definitions(self) {
-        let (mut sources, data_dir) = (self.present.sources.clone(), &self.present.data_dir);
+    pub(crate) async fn watch_definitions(self) {
+        let (mut sources, data_dir) = (self.current.sources.clone(), &self.current.data_dir);
         let mut log = self.node.applied.clone();
         log.mark_changed();
         while log.changed().await.is_ok() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(DEFINITIONS_POLL_INTERVAL).await;
             let known = sources.clone();
-            let seen = self.node.look(move |this, now| {
+            let snapshot = self.node.inspect(move |node, now| {
                 let is_member = |name: &_| {
-                    this.cluster()
+                    node.cluster()
                         .groups()
                         .get(name)
-                        .is_some_and(|it| it.members.contains_key(&this.id()))
+                        .is_some_and(|it| it.members.contains_key(&node.id()))
                 };
-                let definitions = this.definitions(now, |it| known.has_table(it))?;
-                Some((known.accepted(definitions, is_member), this.has_moving_slots()))
+                let definitions = node.definitions(now, |it| known.has_table(it))?;
+                Some((known.adjust_for_node(definitions, is_member), node.has_moving_slots()))
             });
-            let Some((definitions, is_moving)) = seen.await.flatten() else { continue };
+            let Some((definitions, is_moving)) = snapshot.await.flatten() else { continue };
             if is_moving {
                 log.mark_changed(); // a slot gets free without an entry in the log
                 // No daemon would start with a copy that lacks a slot in use.
-                let mut next = Config::clone(&self.present);
+                let mut next = Config::clone(&self.current);
                 next.sources.definitions.clone_from(&definitions);
                 next.groups = next.sources.resolve(data_dir);
-                if !matches!(lost_slot(&next, &self.node.store()), Ok(None)) {
+                if !matches!(find_orphaned_slot(&next, &self.node.store()), Ok(None)) {
                     continue;
                 }
             }
@@ -97,7 +99,7 @@ impl Reloader {
                     .map_err(|it| format!("{}: {it}", data_dir.display())),
             };
             let applied = match stored {
-                Ok(()) if sources.resolve(data_dir) == self.present.groups => continue,
+                Ok(()) if sources.resolve(data_dir) == self.current.groups => continue,
                 Ok(()) => self.reload().await,
                 failed => failed,
             };
@@ -107,14 +109,14 @@ impl Reloader {
                     "the groups that the mesh defines for this server cannot be applied"
                 );
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             log.mark_changed();
         }
     }
 }
 
 /// Returns the addresses without which a daemon does not start.
-fn addresses(config: &Config) -> Vec<SocketAddr> {
+fn listen_addresses(config: &Config) -> Vec<SocketAddr> {
     let all = [
         Some(config.listen),
         config.agent_check,

@@ -1,7 +1,7 @@
 //! Fixes in the reasons of rollouts and refusals. Members of all versions store and send these as text, so the parser of the command
 //! line decodes the commands in them.
 
-use baton_api::fix::{Fix, Reader};
+use baton_api::fix::{Fix, ShellContext};
 use baton_base::collect::CollectTree as _;
 use clap::Parser as _;
 
@@ -18,7 +18,7 @@ pub fn for_reader(text: &str) -> String {
     worded(text, relay::reader())
 }
 
-fn worded(text: &str, reader: &Reader) -> String {
+fn worded(text: &str, reader: &ShellContext) -> String {
     let (mut result, mut done) = (String::new(), 0);
     let starts =
         text.match_indices("baton ").chain(text.match_indices("systemctl start ")).collect_set();
@@ -38,7 +38,7 @@ fn worded(text: &str, reader: &Reader) -> String {
 }
 
 /// Returns the shortest command with which `text` begins, and its bytes. Further arguments stay as they are.
-fn decode(before: &str, text: &str, reader: &Reader) -> Option<(Fix, usize)> {
+fn decode(before: &str, text: &str, reader: &ShellContext) -> Option<(Fix, usize)> {
     let line = text
         .split([',', ';', ')', '`', '\'', '"', '\n'])
         .next()?
@@ -69,27 +69,27 @@ fn decode(before: &str, text: &str, reader: &Reader) -> Option<(Fix, usize)> {
                 .rsplit(' ')
                 .filter_map(|word| word.strip_suffix(':'))
                 .filter(|_| words[1] != "join");
-            Fix::decoded(words).on(named
+            Fix::from_args(words).on(named
                 .chain(subjects)
                 .find(|name| reader.servers.contains_key(*name))
                 .unwrap_or("SERVER"))
         }
-        _ => Fix::decoded(words),
+        _ => Fix::from_args(words),
     };
     Some((fix, words.join(" ").len()))
 }
 
 #[cfg(test)]
 mod tests {
-    use baton_api::fix::Route;
+    use baton_api::fix::SshRoute;
 
     use super::*;
 
     #[test]
     fn stored_advice_gets_the_options_of_its_reader() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-        let route = Route { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
-        let laptop = Reader {
+        let route = SshRoute { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
+        let laptop = ShellContext {
             options: words("--mesh s"),
             servers: [("lb1".to_owned(), route)].into(),
             user: Some(String::new()),
@@ -119,7 +119,7 @@ mod tests {
             ("note: baton decides soon", "note: baton decides soon"),
         ] {
             assert_eq!([worded(stored, &laptop), worded(typed, &laptop)], [typed; 2]);
-            assert_eq!(worded(stored, &Reader::default()), stored);
+            assert_eq!(worded(stored, &ShellContext::default()), stored);
         }
     }
 }

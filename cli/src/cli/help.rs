@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use clap::Command;
 
 /// Commands of the first screen, which has 24 lines of 80 characters.
@@ -44,7 +44,7 @@ pub const HEADINGS: [(&str, &str); 6] = [
 ];
 
 /// Answers `baton help --all`, if that was typed. The `help` of clap takes no option.
-pub fn show_all(command: impl FnOnce() -> Command) -> Option<Outcome> {
+pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
     let words = Vec::from_iter(std::env::args_os().skip(1));
     let [help, all] = words.as_slice() else { return None };
     if !["help", "--help", "-h"].iter().any(|it| help == it)
@@ -64,7 +64,9 @@ pub fn show_all(command: impl FnOnce() -> Command) -> Option<Outcome> {
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\nFor one command: baton COMMAND --help"
     ));
     Some(match command.print_long_help() {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(Failed::error(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(CommandError::error(error))
+        }
         _ => Ok(Exit::Done),
     })
 }

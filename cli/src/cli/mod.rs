@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, code_of};
+use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
@@ -184,25 +184,25 @@ pub fn run() -> ExitCode {
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(Failed::error(error)),
+        Err(error) => return report(CommandError::error(error)),
     };
     let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
     let done = runtime.block_on(runtime.spawn(act(cli)));
-    let code = done.unwrap_or_else(|panic| Err(Failed::error(panic))).unwrap_or_else(report);
+    let code = done.unwrap_or_else(|panic| Err(CommandError::error(panic))).unwrap_or_else(report);
     // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
     runtime.shutdown_timeout(if is_daemon { SHUTDOWN_WITHIN } else { Duration::ZERO });
     code
 }
 
-fn report(failed: Failed) -> ExitCode {
+fn report(failed: CommandError) -> ExitCode {
     let message =
         if relay::is_relayed() { advice::for_reader(&failed.message) } else { failed.message };
     tell_line(&format!("baton: {message}"));
     failed.exit.into()
 }
 
-async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
+async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError> {
     tokio::spawn(relay::hang_up_with_connection());
     if let Command::Env(command) = &command {
         command.check_arguments()?;
@@ -250,14 +250,14 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
                 _ => {}
             }
         }
-        return Ok(code_of(status));
+        return Ok(shell_exit_code(status));
     }
     if !shared.remote.is_empty()
         && shared.laptop.is_none()
         && shared.outside.is_none()
         && needs_node
     {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "from outside the mesh, a key can only deploy, and finish that work: --remote and BATON_REMOTE are for deploy, plan, rollback, logs, \
              and rollout show, list, promote and abort. \
              Run this command on a server, or over ssh: baton connect USER@SERVER",
@@ -318,7 +318,7 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Receive => relayed::receive(),
         Command::SetupStep => relayed::setup_step(shared).await,
         Command::BuildJob { id } => {
-            baton_deploy::job::work(shared.caller(), id).await.map(|()| Exit::Done)
+            baton_deploy::job::work(shared.context(), id).await.map(|()| Exit::Done)
         }
         Command::Releases => release::run(shared, release::Command::List).await,
         Command::Status { check } => status::run(shared, check).await,
@@ -336,7 +336,7 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
                 Some(directory) => clap_mangen::generate_to(Cli::command(), directory),
                 None => clap_mangen::Man::new(Cli::command()).render(&mut std::io::stdout()),
             };
-            written.map(|()| Exit::Done).map_err(Failed::error)
+            written.map(|()| Exit::Done).map_err(CommandError::error)
         }
     };
     outcome.map(Into::into)

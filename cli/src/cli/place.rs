@@ -1,6 +1,6 @@
 //! Place at which each command runs.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 
 use super::Command;
 use crate::commands::{config, env, group, key, level, release, rollout, server};
@@ -51,7 +51,7 @@ impl Command {
     }
 
     /// Refuses a command that would work on this machine as on a server. For a program that has no daemon.
-    pub(super) fn check_without_daemon(&self, shared: &Shared) -> Result<(), Failed> {
+    pub(super) fn check_without_daemon(&self, shared: &Shared) -> Result<(), CommandError> {
         const HERE: &str = "this command needs a Linux server, and this baton is only for laptops";
         let lacks_server = shared.laptop.is_none() && shared.remote.is_empty();
         let advice = match (self, self.place()) {
@@ -66,7 +66,7 @@ impl Command {
             }
             _ => return Ok(()),
         };
-        Err(Failed::refused(format!("{HERE}. {advice}")))
+        Err(CommandError::refused(format!("{HERE}. {advice}")))
     }
 
     /// Returns the place. A command gets the laptop's standard input only if it reads a secret or runs a person's command: a script may

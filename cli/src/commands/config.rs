@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_files::access::Access;
-use baton_files::file::{self, Replacement};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_files::access::FileAccess;
+use baton_files::file::{self, AtomicWriter};
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{self, Config, edit};
 use baton_spec::service;
@@ -70,17 +70,18 @@ pub enum File {
     Release,
 }
 
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     match command {
         Command::Example { file: File::Node } => print_line(&Config::example()),
         Command::Example { file: File::Release } => print_line(service::EXAMPLE.trim_end()),
         Command::Set { key, value: Some(value) } => {
-            set(shared, &key, Some(&value), Replacement::AS_IT_WAS).await?
+            set(shared, &key, Some(&value), AtomicWriter::KEEP_PERMISSIONS).await?
         }
         Command::Set { key, value: None } => {
-            set(shared, &key, Some(&secret(&key)?), Replacement::with(Access::Private)).await?
+            set(shared, &key, Some(&secret(&key)?), AtomicWriter::durable(FileAccess::Private))
+                .await?
         }
-        Command::Unset { key } => set(shared, &key, None, Replacement::AS_IT_WAS).await?,
+        Command::Unset { key } => set(shared, &key, None, AtomicWriter::KEEP_PERMISSIONS).await?,
         Command::Reload => {
             reload(shared).await?;
             done(shared.output, json!({"reloaded": true}), "the daemon has read its configuration");
@@ -89,13 +90,13 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn secret(key: &str) -> Result<String, Failed> {
+fn secret(key: &str) -> Result<String, CommandError> {
     let text = match io::stdin().is_terminal() {
         true => crate::terminal::prompt::ask_secret(&format!("Value of {key}: "))?,
-        false => file::read_secret(io::stdin()).map_err(Failed::refused)?,
+        false => file::read_secret(io::stdin()).map_err(CommandError::refused)?,
     };
     match text.trim() {
-        "" => Err(Failed::refused(format!(
+        "" => Err(CommandError::refused(format!(
             "the value of {key} is missing: baton config set KEY VALUE"
         ))),
         text => Ok(text.to_owned()),
@@ -107,22 +108,22 @@ async fn set(
     shared: &Shared,
     key: &str,
     value: Option<&str>,
-    way: Replacement,
-) -> Result<(), Failed> {
+    way: AtomicWriter,
+) -> Result<(), CommandError> {
     if shared.socket_path().parent() != Some(Path::new(DATA_DIR)) {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "this daemon may have another config file. Edit it, and run: baton config reload",
         ));
     }
     let server = shared.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
-    let failed = |error| Failed::error(format!("{DEFAULT_CONFIG}: {error}"));
+    let failed = |error| CommandError::error(format!("{DEFAULT_CONFIG}: {error}"));
     let path = file::follow_links(Path::new(DEFAULT_CONFIG)).map_err(failed)?;
     let lock = std::fs::File::open(path.parent().unwrap_or(&path)).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let old = if path.exists() { config::read(&path).map_err(failed)? } else { String::new() };
     let new = edited(&old, key, value)
-        .map_err(|why| Failed::refused(format!("{why}\nNothing was changed")))?;
-    way.write(&path, &baton_files::saved::encode(&new)).map_err(failed)?;
+        .map_err(|why| CommandError::refused(format!("{why}\nNothing was changed")))?;
+    way.write(&path, &baton_files::text_file::encode(&new)).map_err(failed)?;
     // Only the daemon knows, for example, that a port is taken. Its next start would fail with that file.
     if let Err(refusal) = reload(shared).await {
         file::replace(&path, &old).map_err(failed)?;
@@ -152,11 +153,11 @@ fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
                 .unwrap_or_else(|| old.to_owned()),
         ],
     };
-    let read = texts.into_iter().map(|text| Config::of_text(&text).map(|config| (text, config)));
+    let read = texts.into_iter().map(|text| Config::from_text(&text).map(|config| (text, config)));
     // The error for the type that the key takes says most.
     let best = read.min_by_key(|it| it.as_ref().err().map(|why| why.contains(WRONG_TYPE)));
     let (text, new) = best.ok_or("no value")??;
-    if let Ok(old) = Config::of_text(old) {
+    if let Ok(old) = Config::from_text(old) {
         // A slip in the name of a group would create that group.
         if !old.groups.keys().eq(new.groups.keys()) {
             return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
@@ -169,8 +170,8 @@ fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
 }
 
 /// Reloads the daemon, and waits until it answers again.
-async fn reload(shared: &Shared) -> Result<(), Failed> {
-    let (client, socket) = (shared.client(), shared.caller().socket);
+async fn reload(shared: &Shared) -> Result<(), CommandError> {
+    let (client, socket) = (shared.client(), shared.context().socket);
     // Each daemon makes its socket anew.
     let made = || socket.metadata().and_then(|it| it.modified()).ok();
     client.nodes().await?;
@@ -178,7 +179,7 @@ async fn reload(shared: &Shared) -> Result<(), Failed> {
     client.reload().await?;
     while made() == before || client.nodes().await.is_err() {
         if Instant::now() >= until {
-            return Err(Failed::error(
+            return Err(CommandError::error(
                 "the daemon has not started again yet. It first ends the commands and releases under way: journalctl -u baton",
             ));
         }

@@ -1,6 +1,6 @@
 //! `baton connect`: remembers the servers of a project.
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::MeshName;
 use serde_json::json;
 
@@ -26,11 +26,11 @@ pub struct Arguments {
     forget: bool,
 }
 
-pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Outcome {
+pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> CommandResult {
     let mesh = shared.mesh.as_ref();
     let (directory, project) = match servers.is_empty() {
         true => projects::find(mesh)?.ok_or_else(|| {
-            Failed::refused(
+            CommandError::refused(
                 "no servers are known for this directory. To name them: baton connect USER@SERVER",
             )
         })?,
@@ -46,7 +46,7 @@ pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Outcome
                 .collect();
             let name = check(&new)?;
             if let Some(other) = mesh.filter(|it| **it != name) {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "these servers are in the mesh {name}, and not in {other}"
                 )));
             }
@@ -77,7 +77,7 @@ pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Outcome
 }
 
 /// Checks that the servers which answer are in one mesh, and returns its name. Otherwise a command would go to another mesh whenever the first is down.
-fn check(project: &Project) -> Result<MeshName, Failed> {
+fn check(project: &Project) -> Result<MeshName, CommandError> {
     let (mut first, mut silent) = (None, Vec::new());
     for login in &project.entries {
         let (server, host) = match Remote::open(login.clone()) {
@@ -89,22 +89,24 @@ fn check(project: &Project) -> Result<MeshName, Failed> {
             Err(failed) => return Err(failed),
         };
         let mesh = MeshOfServer::of(&server)?.ok_or_else(|| {
-            Failed::refused(format!(
+            CommandError::refused(format!(
                 "{host} is in no mesh yet. To found one: baton init NAME --with {}",
                 project.hosts().join(",")
             ))
         })?;
         let (other, known) = first.get_or_insert_with(|| (host, mesh.clone()));
         if *known != mesh {
-            return Err(Failed::refused(format!("{other} and {host} are in different meshes")));
+            return Err(CommandError::refused(format!(
+                "{other} and {host} are in different meshes"
+            )));
         }
     }
-    let (_, mesh) = first.ok_or_else(|| Failed::error(silent.join("\n")))?;
+    let (_, mesh) = first.ok_or_else(|| CommandError::error(silent.join("\n")))?;
     silent.iter().for_each(|it| {
         tell_line(&format!(
             "warning: {it}. It stays in the list, and nobody has checked that it is in {}",
             mesh.name
         ))
     });
-    mesh.name.parse().map_err(Failed::error)
+    mesh.name.parse().map_err(CommandError::error)
 }

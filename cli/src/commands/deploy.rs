@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::Input;
-use baton_deploy::{Request, job, plan};
+use baton_deploy::{DeployOptions, job, plan};
 use baton_rollout::cluster::command::RolloutDirection;
 use baton_service::adopted::changes;
-use baton_source::asset::AssetChoice;
-use baton_source::definition::{present_project_builds, service_of};
+use baton_source::asset::AssetOptions;
+use baton_source::definition::{current_project_has_build, service_of};
 use baton_source::git::Repository;
-use baton_source::image::ImageChoice;
+use baton_source::image::ImageOptions;
 
 use crate::laptop::deployment::{self, Deployment};
 use crate::laptop::relay;
@@ -95,16 +95,16 @@ impl Arguments {
         self.what.as_deref().unwrap_or(".")
     }
 
-    fn input(&self) -> Result<Input, Failed> {
+    fn input(&self) -> Result<Input, CommandError> {
         // A laptop has looked at its own files.
         if relay::is_relayed() {
             return Ok(relay::upload()
                 .map_or_else(|| Input::Release(self.what().to_owned()), Input::Upload));
         }
-        let (asset, image): (AssetChoice, ImageChoice) =
+        let (asset, image): (AssetOptions, ImageOptions) =
             (self.asset.clone().into(), self.image.clone().into());
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
-        let builds = (is_project && present_project_builds()?) || self.build || self.clean_build;
+        let builds = (is_project && current_project_has_build()?) || self.build || self.clean_build;
         Input::parse(self.what(), asset, image, builds)
     }
 
@@ -126,22 +126,25 @@ impl Arguments {
         }
     }
 
-    async fn request(&self, shared: &Shared, input: &Input) -> Result<Request, Failed> {
+    async fn request(&self, shared: &Shared, input: &Input) -> Result<DeployOptions, CommandError> {
         let Self { ignore_freeze, allow_downtime, no_error_guard, .. } = *self;
         shared.refuse_from_outside(&[
             ("--ignore-freeze", ignore_freeze),
             ("--allow-downtime", allow_downtime),
         ])?;
-        let caller = shared.caller();
-        baton_deploy::await_group(&caller, self.group.group.as_ref()).await;
-        let group =
-            self.group.clone().resolve_for(&caller.client, self.service_of(input).as_ref()).await?;
+        let context = shared.context();
+        baton_deploy::await_group(&context, self.group.group.as_ref()).await;
+        let group = self
+            .group
+            .clone()
+            .resolve_for(&context.client, self.service_of(input).as_ref())
+            .await?;
         if let Some(directory) = input.directory().filter(|_| shared.outside.is_none())
-            && let Ok(past) = caller.client.past_rollouts(&group).await
+            && let Ok(past) = context.client.past_rollouts(&group).await
         {
             crate::views::lost_commit::warn(directory, &past);
         }
-        Ok(Request {
+        Ok(DeployOptions {
             what: Repository::without_credentials(self.what()),
             group,
             service: self.service.clone(),
@@ -161,29 +164,29 @@ impl Arguments {
 }
 
 /// `baton deploy`.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
     if let Some(laptop) = &shared.laptop {
         return deployment::run(shared, laptop, arguments.for_server(&input, true)).await;
     }
     before_hangup(job::detach)?;
-    let (request, caller) = (arguments.request(shared, &input).await?, shared.caller());
-    let started = baton_deploy::begin(&caller, &input, &request).await?;
-    follow(&caller, shared.output, &request.group, started, arguments.no_wait, arguments.timeout)
+    let (request, context) = (arguments.request(shared, &input).await?, shared.context());
+    let started = baton_deploy::deploy(&context, &input, &request).await?;
+    follow(&context, shared.output, &request.group, started, arguments.no_wait, arguments.timeout)
         .await
 }
 
 /// `baton plan`.
-pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn preview(shared: &Shared, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
     if let Some(laptop) = &shared.laptop {
         return deployment::run(shared, laptop, arguments.for_server(&input, false)).await;
     }
-    let (request, caller) = (arguments.request(shared, &input).await?, shared.caller());
-    let mut plan = plan::preview(&caller, &input, &request).await?;
+    let (request, context) = (arguments.request(shared, &input).await?, shared.context());
+    let mut plan = plan::preview(&context, &input, &request).await?;
     plan.frozen.take_if(|_| arguments.ignore_freeze);
-    show(shared.output, &plan, plan::in_words);
-    for warning in changes::describe_hidden(&caller.data_dir, Some(&request.group)) {
+    show(shared.output, &plan, plan::describe);
+    for warning in changes::hidden_change_warnings(&context.data_dir, Some(&request.group)) {
         shared.tell(|| warning);
     }
     match (&plan.blocked, &plan.frozen) {

@@ -1,9 +1,9 @@
 //! `baton doctor`: finds common mistakes, and names the command that corrects each.
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::finding::FindingKind;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::problems::ProblemKind;
 use baton_api::view::SiteView;
-use baton_node::monitor::rules::{self, Examination, WordedFinding};
+use baton_node::monitor::rules::{self, DoctorReport, RenderedProblem};
 
 use crate::cli::advice::for_reader;
 use crate::laptop::relay::{self, Relay};
@@ -13,21 +13,21 @@ use crate::ssh::Input;
 use crate::terminal::output::show;
 
 /// Checks this server, and with the help of the others the whole mesh.
-pub async fn run(shared: &Shared) -> Outcome {
+pub async fn run(shared: &Shared) -> CommandResult {
     let report = match &shared.laptop {
         Some(laptop) => examine_from(laptop).await?,
-        None => rules::examine(&shared.caller(), relay::reader()).await?,
+        None => rules::diagnose(&shared.context(), relay::reader()).await?,
     };
     show(shared.output, &report, in_words);
     Ok(if report.well { Exit::Done } else { Exit::Paused })
 }
 
 /// Lets a server examine the mesh, and asks for each site from here.
-async fn examine_from(laptop: &Laptop) -> Result<Examination, Failed> {
+async fn examine_from(laptop: &Laptop) -> Result<DoctorReport, CommandError> {
     let server = laptop.enter()?;
     let ended = server
         .run(&format!("exec {}", Relay::new(["doctor", "--output=json"]).line()), Input::Nothing)?;
-    let mut report: Examination =
+    let mut report: DoctorReport =
         serde_json::from_slice(ended.stdout.as_bytes()).map_err(|_| ended.failure(&server.host))?;
     let pages = Vec::from_iter(
         report
@@ -49,7 +49,7 @@ async fn examine_from(laptop: &Laptop) -> Result<Examination, Failed> {
     Ok(report)
 }
 
-fn in_words(report: &Examination) -> String {
+fn in_words(report: &DoctorReport) -> String {
     let verdict = report.well.then(|| match report.advice.is_empty() {
         true => "all is well".to_owned(),
         false => "all is well, as far as baton can see".to_owned(),
@@ -57,12 +57,12 @@ fn in_words(report: &Examination) -> String {
     let advice = report.advice.iter().map(|it| format!("good to know: {it}"));
     let sites = report.sites.iter().flat_map(|(group, views)| {
         let has_problem = report.findings.iter().any(|finding| {
-            finding.check == FindingKind::Site.check() && finding.subject.as_ref() == Some(group)
+            finding.check == ProblemKind::Site.check() && finding.subject.as_ref() == Some(group)
         });
-        SiteView::texts(views.iter().filter(|view| !has_problem || !view.missing.is_empty()))
+        SiteView::describe_all(views.iter().filter(|view| !has_problem || !view.missing.is_empty()))
     });
     sites
-        .chain(report.findings.iter().map(WordedFinding::to_text))
+        .chain(report.findings.iter().map(RenderedProblem::to_text))
         .chain(verdict)
         .chain(advice)
         .map(|text| for_reader(&text))

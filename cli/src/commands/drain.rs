@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::MaintenanceState;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -54,7 +54,7 @@ pub struct ReturnArguments {
 }
 
 /// Takes a server out of service.
-pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: DrainArguments) -> CommandResult {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
     let requested =
@@ -64,7 +64,7 @@ pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
             // Another person's work is no reason to begin one's own: that person may return the server at any time.
             let same = shared.client().status().await?.maintenance.into_iter().find(|open| {
                 (open.node.as_str(), &open.work, &open.person)
-                    == (node.as_str(), &reason, &person())
+                    == (node.as_str(), &reason, &user_name())
                     && !matches!(open.state, MaintenanceState::Failed | MaintenanceState::Returning)
             });
             (same.ok_or(failed)?.id, true)
@@ -78,24 +78,26 @@ pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
             done(shared.output, json!({"node": node, "in_service": false}), &words);
             Ok(Exit::Done)
         }
-        End::Returned => Err(Failed::error(format!("somebody has returned {node} meanwhile"))),
+        End::Returned => {
+            Err(CommandError::error(format!("somebody has returned {node} meanwhile")))
+        }
         End::Interrupted(_) if is_repeated => {
             let message = format!(
                 "{node} is not drained yet, and the earlier request stands. To withdraw it: baton return {node}"
             );
-            Err(Failed { message, exit: Exit::TimedOut })
+            Err(CommandError { message, exit: Exit::TimedOut })
         }
         End::Interrupted(obstacle) => {
             report(&shared.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
             let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{node} stays in service; the request is withdrawn{obstacle}");
-            Err(Failed { message, exit: Exit::TimedOut })
+            Err(CommandError { message, exit: Exit::TimedOut })
         }
     }
 }
 
 /// Brings a server back into service.
-pub async fn bring_back(shared: &Shared, arguments: ReturnArguments) -> Outcome {
+pub async fn bring_back(shared: &Shared, arguments: ReturnArguments) -> CommandResult {
     let ReturnArguments { node, timeout } = arguments;
     let mut signals = Signals::catch()?;
     let id = report(&shared.client(), Some(node.clone()), None, WorkState::Returned).await?;
@@ -109,7 +111,7 @@ pub async fn bring_back(shared: &Shared, arguments: ReturnArguments) -> Outcome 
         End::Interrupted(obstacle) => {
             let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{node} is still returning{obstacle}; see baton status");
-            Err(Failed { message, exit: Exit::TimedOut })
+            Err(CommandError { message, exit: Exit::TimedOut })
         }
     }
 }

@@ -5,20 +5,20 @@ use std::fs::File;
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::{SettingsRequest, VariableView};
-use baton_api::view::local_time;
-use baton_backup::archive::Archive;
+use baton_api::view::format_local_time;
+use baton_backup::archive::MeshArchive;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::VARIABLE_BYTES_MAX;
 use baton_files::access;
-use baton_files::saved;
+use baton_files::text_file;
 use baton_mesh::trust::recovery;
 use baton_rollout::cluster::settings::edit::{VariableScope, check_size};
 use baton_rollout::cluster::settings::keys::Secret;
 use baton_rollout::cluster::settings::revision::check_name;
-use baton_service::variables::dotenv::Variables;
+use baton_service::env_files::dotenv::ParsedVariables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
 use crate::laptop::relay::{self, Feed, Relay};
@@ -125,11 +125,11 @@ fn parse_reach(text: &str) -> Result<VariableScope, String> {
 
 impl Command {
     /// Refuses arguments that may be a value. A laptop does this before `sudo` on a server writes them into its log.
-    pub fn check_arguments(&self) -> Result<(), Failed> {
+    pub fn check_arguments(&self) -> Result<(), CommandError> {
         match self {
             Self::Set { names, .. } if names.len() > 1 && !std::io::stdin().is_terminal() => {
                 check_names(names)?;
-                Err(Failed::refused(
+                Err(CommandError::refused(
                     "standard input is the value of one name, and no argument is a value. For several variables: baton env import",
                 ))
             }
@@ -145,7 +145,7 @@ impl NewValues {
         shared: &Shared,
         group: &GroupName,
         values: BTreeMap<String, String>,
-    ) -> Outcome {
+    ) -> CommandResult {
         let request = self.request(values, self.build)?;
         let exit = self.activation.change(shared, group, request.clone()).await?;
         let known = shared.client().variables(&group).await.unwrap_or_default();
@@ -164,12 +164,12 @@ impl NewValues {
         &self,
         values: BTreeMap<String, String>,
         reach: Option<VariableScope>,
-    ) -> Result<SettingsRequest, Failed> {
+    ) -> Result<SettingsRequest, CommandError> {
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
         // The daemon checks this, too, but would not even read a request of megabytes.
         check_size(&BTreeMap::new(), &variables)
-            .map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))?;
+            .map_err(|why| CommandError::refused(format!("{why}. Nothing was changed")))?;
         let (build, build_only) =
             (reach.map(|it| it != VariableScope::Service), reach == Some(VariableScope::Builds));
         Ok(SettingsRequest {
@@ -187,9 +187,10 @@ impl NewValues {
         shared: &Shared,
         group: &GroupName,
         mut parts: BTreeMap<VariableScope, BTreeMap<String, String>>,
-    ) -> Outcome {
-        let (last_reach, last) =
-            parts.pop_last().ok_or_else(|| Failed::refused("there is no variable to import"))?;
+    ) -> CommandResult {
+        let (last_reach, last) = parts
+            .pop_last()
+            .ok_or_else(|| CommandError::refused("there is no variable to import"))?;
         for (reach, values) in parts {
             self.activation
                 .deferred()
@@ -203,7 +204,7 @@ impl NewValues {
 }
 
 /// Changes or lists variables.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     let client = shared.client();
     match command {
         Command::Set { names, options } => {
@@ -245,7 +246,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 )?;
                 return options.restore(shared, &group, parts).await;
             }
-            let Variables { values, warnings } = if env_file {
+            let ParsedVariables { values, warnings } = if env_file {
                 from_env_file(shared, &group)?
             } else {
                 from_dotenv(file.as_deref())?
@@ -258,7 +259,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 ));
             }
             if values.is_empty() {
-                return Err(Failed::refused("there is no variable to import"));
+                return Err(CommandError::refused("there is no variable to import"));
             }
             let exit = options.set(shared, &group, values).await?;
             if env_file && !options.dry_run && exit == Exit::Done {
@@ -270,7 +271,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             let group = group.resolve(&client).await?;
             show(shared.output, &client.variables(&group).await?, |it| in_rows(&group, it));
             let names = client.effects(&group).await.unwrap_or_default().overriding;
-            if let Some(text) = baton_api::text::overriding(group.as_str(), &names) {
+            if let Some(text) = baton_api::text::override_warning(group.as_str(), &names) {
                 tell_line(&format!("warning: {text}"));
             }
             Ok(Exit::Done)
@@ -285,10 +286,10 @@ async fn import_from_laptop(
     file: Option<&Path>,
     archive: Option<&Path>,
     env_file: bool,
-) -> Outcome {
+) -> CommandResult {
     let input = match file.filter(|it| *it != Path::new("-")) {
         Some(file) => Feed::File(File::open(file).map_err(|error| {
-            Failed::refused(format!("{}: {error}. Nothing was changed", file.display()))
+            CommandError::refused(format!("{}: {error}. Nothing was changed", file.display()))
         })?),
         None => Feed::Secret,
     };
@@ -300,17 +301,17 @@ async fn import_from_laptop(
     relay.with_input(input).run(&server).await
 }
 
-fn check_names(names: &[String]) -> Result<(), Failed> {
+fn check_names(names: &[String]) -> Result<(), CommandError> {
     if names.iter().any(|it| it.contains('=')) {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "other users can see the arguments of a command, so give only the name, and the value at the prompt or on standard input",
         ));
     }
-    names.iter().try_for_each(|it| check_name(it)).map_err(Failed::refused)
+    names.iter().try_for_each(|it| check_name(it)).map_err(CommandError::refused)
 }
 
 /// Reads the value of each name from the terminal, or that of the only one from standard input.
-fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, Failed> {
+fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError> {
     let [name] = match <[String; 1]>::try_from(names.clone()) {
         Ok(only) if !std::io::stdin().is_terminal() => only,
         _ => return names.into_iter().map(|name| Ok((name.clone(), at_prompt(&name)?))).collect(),
@@ -319,21 +320,21 @@ fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, Failed> {
     std::io::stdin()
         .take(VARIABLE_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
-        .map_err(Failed::error)?;
+        .map_err(CommandError::error)?;
     if bytes.len() > VARIABLE_BYTES_MAX {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "the value of {name} has more than {} KiB",
             VARIABLE_BYTES_MAX / 1024
         )));
     }
     let value = String::from_utf8(bytes).map_err(|_| {
-        Failed::refused(format!(
+        CommandError::refused(format!(
             "the value of {name} is not text in UTF-8: encode it, for example with base64"
         ))
     })?;
     // A command that has failed before the pipe looks like this, and must not wipe a secret.
     if value.is_empty() {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "standard input is empty. For an empty value: echo {name}= | baton env import"
         )));
     }
@@ -345,7 +346,7 @@ fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, Failed> {
     Ok([(name, value)].into())
 }
 
-fn at_prompt(name: &str) -> Result<String, Failed> {
+fn at_prompt(name: &str) -> Result<String, CommandError> {
     let value = ask_secret(&format!("Value of {name}"))?;
     if value.contains('\n') {
         tell_line(&format!("read {} lines", value.lines().count()));
@@ -353,22 +354,24 @@ fn at_prompt(name: &str) -> Result<String, Failed> {
     Ok(value)
 }
 
-fn from_dotenv(file: Option<&Path>) -> Result<Variables, Failed> {
+fn from_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
     let (name, text) = match file.filter(|it| *it != Path::new("-")) {
         Some(file) if relay::is_relayed() => {
-            (file.display().to_string(), saved::read_from(std::io::stdin(), FILE_BYTES_MAX))
+            (file.display().to_string(), text_file::read_from(std::io::stdin(), FILE_BYTES_MAX))
         }
-        Some(file) => (file.display().to_string(), saved::read(file, FILE_BYTES_MAX)),
+        Some(file) => (file.display().to_string(), text_file::read(file, FILE_BYTES_MAX)),
         None if std::io::stdin().is_terminal() => {
-            return Err(Failed::refused("name a file, or give it on standard input"));
+            return Err(CommandError::refused("name a file, or give it on standard input"));
         }
-        None => ("standard input".to_owned(), saved::read_from(std::io::stdin(), FILE_BYTES_MAX)),
+        None => {
+            ("standard input".to_owned(), text_file::read_from(std::io::stdin(), FILE_BYTES_MAX))
+        }
     };
-    let read = text.map_err(|it| it.to_string()).and_then(|it| Variables::from_dotenv(&it));
-    read.map_err(|why| Failed::refused(format!("{name}: {why}. Nothing was changed")))
+    let read = text.map_err(|it| it.to_string()).and_then(|it| ParsedVariables::from_dotenv(&it));
+    read.map_err(|why| CommandError::refused(format!("{name}: {why}. Nothing was changed")))
 }
 
-fn from_env_file(shared: &Shared, group: &GroupName) -> Result<Variables, Failed> {
+fn from_env_file(shared: &Shared, group: &GroupName) -> Result<ParsedVariables, CommandError> {
     let config =
         load_config(shared, std::env::var_os("BATON_CONFIG").map(PathBuf::from), |_| None)?;
     let found = config
@@ -376,12 +379,15 @@ fn from_env_file(shared: &Shared, group: &GroupName) -> Result<Variables, Failed
         .get(group)
         .and_then(|it| Some((it.unit.environment.file.as_ref()?, it.container.is_some())));
     let (file, is_for_engine) = found.ok_or_else(|| {
-        Failed::refused(format!("node.toml of this server has no env_file for {group}"))
+        CommandError::refused(format!("node.toml of this server has no env_file for {group}"))
     })?;
-    let read = if is_for_engine { Variables::from_engine } else { Variables::from_systemd };
     let read =
-        saved::read(file, FILE_BYTES_MAX).map_err(|it| it.to_string()).and_then(|it| read(&it));
-    read.map_err(|why| Failed::refused(format!("{}: {why}. Nothing was changed", file.display())))
+        if is_for_engine { ParsedVariables::from_engine } else { ParsedVariables::from_systemd };
+    let read =
+        text_file::read(file, FILE_BYTES_MAX).map_err(|it| it.to_string()).and_then(|it| read(&it));
+    read.map_err(|why| {
+        CommandError::refused(format!("{}: {why}. Nothing was changed", file.display()))
+    })
 }
 
 /// Returns the values of an archive by those who got them, with the changes that were waiting for a deployment.
@@ -389,21 +395,23 @@ fn from_archive(
     shared: &Shared,
     file: &Path,
     group: &GroupName,
-) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, Failed> {
+) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, CommandError> {
     let scratch =
-        access::temporary_directory(&shared.data_dir, ".import-").map_err(Failed::error)?;
-    let Archive { cluster, mesh, .. } =
-        Archive::open(file, scratch.path()).map_err(Failed::refused)?;
+        access::temporary_directory(&shared.data_dir, ".import-").map_err(CommandError::error)?;
+    let MeshArchive { cluster, mesh, .. } =
+        MeshArchive::open(file, scratch.path()).map_err(CommandError::refused)?;
     let found = cluster.vault(group).zip(cluster.groups().get(group));
     let (vault, old) =
-        found.ok_or_else(|| Failed::refused(format!("the archive has no group {group}")))?;
+        found.ok_or_else(|| CommandError::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
         true => ask_secret("Recovery key of the mesh that was exported")?,
-        false => first_line_of_input().map_err(Failed::error)?,
+        false => first_line_of_input().map_err(CommandError::error)?,
     };
-    let root = recovery::from_text(&text).map_err(Failed::refused)?;
+    let root = recovery::from_text(&text).map_err(CommandError::refused)?;
     if root.public() != mesh.0 {
-        return Err(Failed::refused("this is not the recovery key of the mesh that was exported"));
+        return Err(CommandError::refused(
+            "this is not the recovery key of the mesh that was exported",
+        ));
     }
     let (settings, all) = (&old.settings, old.settings.newest_with_build_only());
     let (mut values, mut parts) =
@@ -439,7 +447,7 @@ fn in_rows(group: &GroupName, variables: &[VariableView]) -> String {
     }
     let row = |it: &VariableView| {
         let builds = if it.build_only { "only".to_owned() } else { yes(it.build) };
-        vec![it.name.clone(), local_time(it.set_at), builds, yes(it.applied)]
+        vec![it.name.clone(), format_local_time(it.set_at), builds, yes(it.applied)]
     };
     table(&["NAME", "SET AT", "BUILDS", "APPLIED"], &Vec::from_iter(variables.iter().map(row)))
 }

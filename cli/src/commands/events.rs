@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::monitoring::{EventId, NumberedEvent};
-use baton_api::request::After;
-use baton_api::view::{first_line, local_time};
+use baton_api::request::EventsQuery;
+use baton_api::view::{first_line, format_local_time};
 use http_body_util::BodyExt as _;
 
 use crate::options::shared::Shared;
@@ -36,9 +36,9 @@ pub struct Arguments {
     new: bool,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let mut last = EventId(arguments.after);
-    let past = shared.client().events(&After { after: Some(last) }).await?;
+    let past = shared.client().events(&EventsQuery { after: Some(last) }).await?;
     if !arguments.follow {
         past.iter().all(|event| print(shared.output, event));
         return Ok(Exit::Done);
@@ -64,8 +64,8 @@ enum End {
     DaemonGone,
 }
 
-async fn follow(shared: &Shared, last: &mut EventId) -> Result<End, Failed> {
-    let mut body = shared.client().event_stream(&After { after: Some(*last) }).await?;
+async fn follow(shared: &Shared, last: &mut EventId) -> Result<End, CommandError> {
+    let mut body = shared.client().event_stream(&EventsQuery { after: Some(*last) }).await?;
     let mut unread = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         unread.extend(frame.into_data().unwrap_or_default());
@@ -91,7 +91,8 @@ fn print(format: Format, it: &NumberedEvent) -> bool {
         Format::Json => serde_json::to_string(it).unwrap_or_default(),
         Format::Text => {
             let detail = it.event.detail.as_deref().map(|it| format!(": {}", first_line(it)));
-            let (time, summary) = (local_time(it.event.at.0), in_one_line(&it.event.summary));
+            let (time, summary) =
+                (format_local_time(it.event.at.0), in_one_line(&it.event.summary));
             format!("{time}  {summary}{}", detail.unwrap_or_default())
         }
     };

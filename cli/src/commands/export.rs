@@ -4,12 +4,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::export::Export;
 use baton_api::request::FetchRequest;
 use baton_api::view::ReleaseView;
-use baton_backup::archive::Writer;
-use baton_backup::destination::Destination;
+use baton_backup::archive::ArchiveWriter;
+use baton_backup::destination::ArchiveDestination;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -46,17 +46,17 @@ struct Exported {
     audit_entries: usize,
 }
 
-pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> CommandResult {
     let cannot_write = |error: std::io::Error| {
-        Failed::refused(format!("cannot write {}: {error}", file.display()))
+        CommandError::refused(format!("cannot write {}: {error}", file.display()))
     };
-    let destination = Destination::open(&file).map_err(cannot_write)?;
-    let handle = destination.handle().map_err(cannot_write)?;
+    let destination = ArchiveDestination::open(&file).map_err(cannot_write)?;
+    let handle = destination.open_temporary_file().map_err(cannot_write)?;
     let exported = match &shared.laptop {
         Some(laptop) => download(&laptop.enter()?, handle)?,
         None => write(shared, handle, &file).await?,
     };
-    let is_output = destination.is_output();
+    let is_output = destination.is_stdout();
     if let Some(earlier) = destination.finish(!exported.missing.is_empty()).map_err(cannot_write)? {
         tell_line(&format!(
             "the earlier archive may have those files, and stays as {}",
@@ -79,26 +79,26 @@ pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> Outcome {
 }
 
 /// Lets a server write the archive.
-fn download(server: &Remote, handle: File) -> Result<Exported, Failed> {
+fn download(server: &Remote, handle: File) -> Result<Exported, CommandError> {
     let result = download_from(
         server,
         &format!("exec {}", Relay::new(["export", "-", "-ojson"]).line()),
         handle,
     )?;
     serde_json::from_value(result).map_err(|_| {
-        Failed::refused(format!(
+        CommandError::refused(format!(
             "{} has an older baton. Use: ssh {0} sudo baton export - >FILE",
             server.host
         ))
     })
 }
 
-async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, Failed> {
+async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, CommandError> {
     let export = shared.client().export().await?;
     if export.index.nodes.is_empty() {
-        return Err(Failed::refused("this server is in no mesh yet"));
+        return Err(CommandError::refused("this server is in no mesh yet"));
     }
-    let mut writer = Writer::begin(handle, file, &export).map_err(Failed::error)?;
+    let mut writer = ArchiveWriter::create(handle, file, &export).map_err(CommandError::error)?;
     let here = shared.client().transfers().await?;
     let is_kept = |it: &&ReleaseView| {
         export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
@@ -109,13 +109,13 @@ async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, F
         let request = FetchRequest { release: release.id.clone() };
         match transfer::fetch(shared, &request, ARRIVES_WITHIN).await {
             Ok((_, tree)) => {
-                let id = release.id.parse().map_err(Failed::error)?;
+                let id = release.id.parse().map_err(CommandError::error)?;
                 let (shared, request) = (shared.clone(), request.clone());
                 let keeping = tokio::spawn(async move { transfer::keep(&shared, &request).await });
-                let added = tokio::task::block_in_place(|| writer.add(id, &tree));
+                let added = tokio::task::block_in_place(|| writer.add_release(id, &tree));
                 keeping.abort();
                 added.map_err(|error| {
-                    Failed::error(format!(
+                    CommandError::error(format!(
                         "{name}: {error}. To repair a release: baton release scrub"
                     ))
                 })?;
@@ -129,14 +129,14 @@ async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, F
                 missing.push(name);
             }
             Err(failed) => {
-                return Err(Failed {
+                return Err(CommandError {
                     message: format!("{name}: {}. No whole archive was written", failed.message),
                     ..failed
                 });
             }
         }
     }
-    writer.finish().map_err(Failed::error)?;
+    writer.finish().map_err(CommandError::error)?;
     let (groups, audit_entries) = (export.index.groups.len(), export.index.audit.len());
     Ok(Exported { file: PathBuf::new(), releases: included, missing, groups, audit_entries })
 }

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::health::FollowerState;
 use baton_base::id::GroupName;
-use baton_deploy::follow::{self, Settings};
+use baton_deploy::follow::{self, FollowSettings};
 use baton_source::{absolute, github};
 use serde_json::json;
 
@@ -61,7 +61,7 @@ pub struct Arguments {
     #[arg(long = "github-token-file", alias = "token-file", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address of GitHub's API. For GitHub Enterprise: https://HOST/api/v3
-    #[arg(long, default_value = github::API)]
+    #[arg(long, default_value = github::DEFAULT_API_URL)]
     api: String,
     /// Check from here until Ctrl-C, instead of in the background.
     #[arg(long)]
@@ -87,7 +87,7 @@ enum Command {
 }
 
 /// Follows a source here, or installs a systemd unit that does.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments {
         command,
         source,
@@ -108,18 +108,27 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     };
     let group = group.resolve(&shared.client()).await?;
     if after.as_ref() == Some(&group) {
-        return Err(Failed::refused("--after needs another group than -g"));
+        return Err(CommandError::refused("--after needs another group than -g"));
     }
     // The unit runs in another directory.
     let token_file = token_file.map(|path| absolute(&path.to_string_lossy())).transpose()?;
-    let settings =
-        Settings { source, releases, asset, group, after, every, webhook, token_file, api };
+    let settings = FollowSettings {
+        source,
+        releases,
+        asset,
+        group,
+        after,
+        interval: every,
+        webhook,
+        token_file,
+        api,
+    };
     if foreground {
-        follow::run(&shared.caller(), &settings, Signals::catch()?.next()).await?;
+        follow::run(&shared.context(), &settings, Signals::catch()?.next()).await?;
         return Ok(Exit::Done);
     }
-    let unit = follow::install(&shared.caller(), &settings).await?;
-    let Settings { source, group, .. } = settings;
+    let unit = follow::install(&shared.context(), &settings).await?;
+    let FollowSettings { source, group, .. } = settings;
     let what = if releases { "release" } else { "push" };
     let words = format!(
         "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
@@ -130,7 +139,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Stops and removes the unit.
-pub async fn remove(shared: &Shared, RemoveArguments { group }: RemoveArguments) -> Outcome {
+pub async fn remove(shared: &Shared, RemoveArguments { group }: RemoveArguments) -> CommandResult {
     let group = group.resolve(&shared.client()).await?;
     follow::uninstall(&group)?;
     let words = format!("this server no longer deploys to {group} by itself");
@@ -138,7 +147,7 @@ pub async fn remove(shared: &Shared, RemoveArguments { group }: RemoveArguments)
     Ok(Exit::Done)
 }
 
-async fn list(shared: &Shared) -> Outcome {
+async fn list(shared: &Shared) -> CommandResult {
     show(shared.output, &shared.client().status().await?.followers, |followers| {
         let row = |it: &FollowerState| {
             let state = or_dash(it.obstacle.as_ref().or(it.waits.as_ref()));

@@ -1,6 +1,6 @@
 //! `baton gate`: measures a gate once, to try its configuration.
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GateState;
 use baton_base::id::GateName;
 
@@ -24,7 +24,7 @@ pub struct Arguments {
 }
 
 /// Measures the gate.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { gate, group } = arguments;
     let group = group.resolve(&shared.client()).await?;
     let view = shared.client().measure_gate(&group, &gate).await?;

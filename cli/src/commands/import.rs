@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_backup::archive::Archive;
-use baton_backup::import::{self, Offer};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_backup::archive::MeshArchive;
+use baton_backup::import::{self, ArchivedRelease};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
-use baton_files::access::{self, Access};
+use baton_files::access::{self, FileAccess};
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
@@ -39,51 +39,54 @@ pub struct Arguments {
     confirm: Vec<String>,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     if let Some(laptop) = &shared.laptop {
         let (file, server) = (transfer::named_file(&arguments.file)?, laptop.enter_named()?);
         return transfer::upload(shared, &server, file)?.with_input(Feed::Own).run(&server).await;
     }
     let uploaded = transfer::uploaded()?;
     let dir = &shared.data_dir;
-    Access::Passable
-        .directory(dir)
-        .map_err(|error| Failed::refused(format!("{}: {error}", dir.display())))?;
-    let scratch = access::temporary_directory(dir, ".import-").map_err(Failed::error)?;
+    FileAccess::Traversable
+        .ensure_directory(dir)
+        .map_err(|error| CommandError::refused(format!("{}: {error}", dir.display())))?;
+    let scratch = access::temporary_directory(dir, ".import-").map_err(CommandError::error)?;
     let archive =
-        Archive::open(uploaded.as_ref().map_or(&arguments.file, |it| &it.path), scratch.path())
-            .map_err(Failed::refused)?;
-    if MeshFile::mesh_in(dir).map_err(Failed::error)?.is_some_and(|mesh| mesh != archive.mesh) {
-        return Err(Failed::refused(
+        MeshArchive::open(uploaded.as_ref().map_or(&arguments.file, |it| &it.path), scratch.path())
+            .map_err(CommandError::refused)?;
+    if MeshFile::read_mesh_id(dir)
+        .map_err(CommandError::error)?
+        .is_some_and(|mesh| mesh != archive.mesh)
+    {
+        return Err(CommandError::refused(
             "this server is in another mesh than the one that was exported; nothing was changed",
         ));
     }
-    let confirmed = confirm(&archive.offers(), &arguments.confirm)?;
+    let confirmed = confirm(&archive.importable_releases(), &arguments.confirm)?;
     let changes = changes(&archive.cluster, &confirmed);
     changes.iter().for_each(|change| tell_line(change));
     if arguments.confirm.is_empty() && !changes.is_empty() && !is_affirmed("Found the mesh?") {
-        return Err(Failed::refused("nothing was changed"));
+        return Err(CommandError::refused("nothing was changed"));
     }
-    let store = daemon::stop(&shared.caller())
-        .and_then(|()| Store::open(dir).map_err(daemon::must_be_stopped))?;
+    let store = daemon::stop(&shared.context())
+        .and_then(|()| Store::open(dir).map_err(daemon::explain_store_error))?;
     if let Err(error) = archive.stage(&store, &confirmed) {
         drop(store);
-        daemon::resume(&shared.caller())?;
-        return Err(Failed::refused(format!(
+        daemon::resume(&shared.context())?;
+        return Err(CommandError::refused(format!(
             "{}: {error}. No mesh was founded",
             arguments.file.display()
         )));
     }
-    let old_files = import::leave(&store, archive.mesh).map_err(Failed::error)?;
+    let old_files = import::leave(&store, archive.mesh).map_err(CommandError::error)?;
     let keys = Keys::create(dir)?;
-    archive.hand_down(&store, &keys.signer, &confirmed).map_err(Failed::error)?;
+    archive.prepare_new_mesh(&store, &keys.signer, &confirmed).map_err(CommandError::error)?;
     drop(store);
     let started = keys.found(shared, archive.name.clone()).await?;
     old_files.inspect(|it| {
         tell_line(&format!("the keys and the state of the old mesh stay in {}", it.display()))
     });
     if !started {
-        tell_line(&format!("Start the daemon: {}", daemon::BY_HAND));
+        tell_line(&format!("Start the daemon: {}", daemon::MANUAL_START_HINT));
     }
     tell_line(&format!(
         "The archive has no uploads, databases or files of /etc. First restore the paths of `persist`, node.toml, secrets and adopted units on each server\nNext, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton key new",
@@ -93,8 +96,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Lists the releases, and returns those that the person confirms.
-fn confirm(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, Failed> {
-    let row = |it: &Offer| {
+fn confirm(
+    offers: &[ArchivedRelease],
+    named: &[String],
+) -> Result<BTreeSet<ReleaseId>, CommandError> {
+    let row = |it: &ArchivedRelease| {
         vec![it.name.clone(), it.id.to_string(), it.signer.clone(), joined_or_dash(&it.groups)]
     };
     tell_line(&table(
@@ -105,25 +111,27 @@ fn confirm(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, Fa
         if !(offers.is_empty() || std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
         {
             let text = "name the releases that you trust: --confirm SERVICE@VERSION,… or --confirm all. Nothing was changed";
-            return Err(Failed::refused(text));
+            return Err(CommandError::refused(text));
         }
-        let question =
-            |it: &Offer| format!("Sign {} ({}) of {} anew?", it.name, it.id.short(), it.signer);
+        let question = |it: &ArchivedRelease| {
+            format!("Sign {} ({}) of {} anew?", it.name, it.id.short(), it.signer)
+        };
         return Ok(offers
             .iter()
             .filter(|it| is_affirmed(&question(it)))
             .map(|it| it.id)
             .collect_set());
     }
-    chosen(offers, named).map_err(|why| Failed::refused(format!("{why}; nothing was changed")))
+    chosen(offers, named)
+        .map_err(|why| CommandError::refused(format!("{why}; nothing was changed")))
 }
 
 /// Returns the releases that are named. Anybody who can change the archive can choose a name, so one in doubt needs its id.
-fn chosen(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, String> {
-    let is_named_by_id = |it: &Offer| named.contains(&it.id.to_string());
+fn chosen(offers: &[ArchivedRelease], named: &[String]) -> Result<BTreeSet<ReleaseId>, String> {
+    let is_named_by_id = |it: &ArchivedRelease| named.contains(&it.id.to_string());
     let mut chosen = BTreeSet::new();
     for name in named {
-        let is_meant = |it: &&Offer| match name.as_str() {
+        let is_meant = |it: &&ArchivedRelease| match name.as_str() {
             "all" => it.is_trusted || !it.groups.is_empty(),
             name => it.name == name || it.id.to_string() == name,
         };
@@ -178,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_release_in_doubt_is_confirmed_only_by_its_id() {
-        let offer = |id, name: &str, is_trusted| Offer {
+        let offer = |id, name: &str, is_trusted| ArchivedRelease {
             id: ReleaseId([id; 32]),
             name: name.to_owned(),
             signer: String::new(),
@@ -192,7 +200,7 @@ mod tests {
             offer(4, "a@4", false),
         ];
         let forged = offers[3].id.to_string();
-        let ids = |offers: &[Offer], names: &[&str]| {
+        let ids = |offers: &[ArchivedRelease], names: &[&str]| {
             let names: Vec<_> = names.iter().map(|it| (*it).to_owned()).collect();
             chosen(offers, &names).map(|ids| ids.iter().map(|it| it.0[0]).collect::<Vec<_>>())
         };

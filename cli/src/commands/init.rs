@@ -1,12 +1,12 @@
 //! `baton init`: founds a mesh.
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{MeshName, NodeId};
 use baton_host::daemon;
 use baton_host::kernel::CAN_SERVE;
 use baton_host::keys::{self, KeyFile, MeshFile};
-use baton_node::disk::STATE_FILE;
-use baton_node::succession;
+use baton_node::restore;
+use baton_node::state_db::STATE_FILE;
 use baton_provision::admission::token;
 
 use crate::laptop::projects;
@@ -43,7 +43,7 @@ pub struct Arguments {
 }
 
 /// Founds the mesh, and sets up the other servers if any are named.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { name, mut servers } = arguments;
     if shared.named_servers().next().is_some() || (!servers.is_empty() && stays_outside(shared)?) {
         servers.lead_with(&Vec::from_iter(shared.named_servers().cloned()));
@@ -53,12 +53,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     }
     if servers.is_empty() {
         if !CAN_SERVE {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "a mesh needs Linux servers. Name them: baton init {name} --with USER@SERVER,…"
             )));
         }
         if !may_found_here(shared) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "only root can found a mesh on this machine: sudo baton init {name}. From a laptop, name the servers: baton init {name} --with USER@SERVER,…"
             )));
         }
@@ -80,9 +80,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     };
     match runs {
         true => servers.set_up(shared, &Mesh::Here(shared.clone())).await,
-        false => Err(Failed::error(format!(
+        false => Err(CommandError::error(format!(
             "the daemon does not run here. Start it ({}), and repeat this command",
-            daemon::BY_HAND
+            daemon::MANUAL_START_HINT
         ))),
     }
 }
@@ -94,7 +94,7 @@ fn may_found_here(shared: &Shared) -> bool {
 }
 
 /// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
-fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
+fn stays_outside(shared: &Shared) -> Result<bool, CommandError> {
     if !CAN_SERVE {
         return Ok(true);
     }
@@ -109,9 +109,9 @@ fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
     match may_found_here(shared) {
         true => Ok(false),
         false if std::env::var_os("SSH_CONNECTION").is_none() || is_confirmed(question) => Ok(true),
-        false => {
-            Err(Failed::refused("nothing was changed. To found the mesh on this machine, use sudo"))
-        }
+        false => Err(CommandError::refused(
+            "nothing was changed. To found the mesh on this machine, use sudo",
+        )),
     }
 }
 
@@ -121,47 +121,48 @@ async fn answers(shared: &Shared) -> bool {
 }
 
 /// Returns whether this server has founded the mesh already.
-fn is_founded(shared: &Shared, name: &MeshName) -> Result<bool, Failed> {
+fn is_founded(shared: &Shared, name: &MeshName) -> Result<bool, CommandError> {
     let dir = &shared.data_dir;
-    let Some(node) = keys::load(dir, KeyFile::Node).map_err(Failed::error)? else {
+    let Some(node) = keys::load(dir, KeyFile::Node).map_err(CommandError::error)? else {
         return Ok(false);
     };
-    let Some(mesh) = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)? else {
+    let Some(mesh) = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?
+    else {
         return Ok(false);
     };
     if mesh.name != *name {
         let text = format!("this server is in mesh {} already, and not in {name}", mesh.name);
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
-    if !token::can_issue(&shared.caller()) {
+    if !token::can_issue(&shared.context()) {
         let text = "this server has joined the mesh; set up others from the server that founded it";
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
     Ok(true)
 }
 
 /// Creates the keys and the mesh file, and starts the daemon. Returns whether it runs.
-async fn found(shared: &Shared, name: MeshName) -> Result<bool, Failed> {
+async fn found(shared: &Shared, name: MeshName) -> Result<bool, CommandError> {
     let dir = &shared.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
+    let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let node = NodeId(node.public());
-    let root = keys::load(dir, KeyFile::Root).map_err(Failed::error)?;
-    if MeshFile::load(dir, node).map_err(Failed::error)?.is_some() {
+    let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
+    if MeshFile::load(dir, node).map_err(CommandError::error)?.is_some() {
         let what = if root.is_some() { "has founded a mesh" } else { "has joined a mesh" };
         let text = format!("{}: this node {what} already; nothing was changed", dir.display());
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
-    if dir.join(STATE_FILE).exists() || keys::has_founded(dir).map_err(Failed::error)? {
+    if dir.join(STATE_FILE).exists() || keys::has_founded(dir).map_err(CommandError::error)? {
         let text = format!(
             "{} has the state of a mesh, but the file `mesh` is missing; nothing was changed. Restore that \
              file from a backup, or found the mesh in another --data-dir",
             dir.display()
         );
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
     // An import that was interrupted must not make this mesh one with its state.
-    if succession::has_inherited(dir) {
-        return Err(Failed::refused("an import was interrupted here: repeat baton import"));
+    if restore::has_inherited_state(dir) {
+        return Err(CommandError::refused("an import was interrupted here: repeat baton import"));
     }
     Keys::create(dir)?.found(shared, name).await
 }
@@ -169,7 +170,7 @@ async fn found(shared: &Shared, name: MeshName) -> Result<bool, Failed> {
 fn next_steps(name: &MeshName, started: bool) -> String {
     let start = match started {
         true => "The daemon runs.".to_owned(),
-        false => format!("Start the daemon: {}", daemon::BY_HAND),
+        false => format!("Start the daemon: {}", daemon::MANUAL_START_HINT),
     };
     format!(
         "\n{start}\nNext, set up other servers from here, over ssh (open tcp/7400 between them):\n\n    \

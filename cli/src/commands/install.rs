@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::paths::DATA_DIR;
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
@@ -27,20 +27,21 @@ use crate::terminal::output::{done, print_line, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared, command: clap::Command) -> Outcome {
+pub async fn run(shared: &Shared, command: clap::Command) -> CommandResult {
     if !rustix::process::geteuid().is_root() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "only root can install baton on a server: repeat this with sudo. A laptop needs only the binary, anywhere in its PATH",
         ));
     }
     let system = System::here()?;
     let contents = Program::running().and_then(|it| Contents::new(it, &command, &[]));
-    package::install(&contents.map_err(Failed::error)?, &system)?;
+    package::install(&contents.map_err(CommandError::error)?, &system)?;
     let words = format!("baton {VERSION} is installed as {INSTALLED}");
     let started = daemon::await_start().await;
-    started
-        .map_err(|why| Failed::error(format!("{words}, but its daemon does not start: {why}")))?;
-    let is_member = matches!(MeshFile::mesh_in(DATA_DIR.as_ref()), Ok(Some(_)));
+    started.map_err(|why| {
+        CommandError::error(format!("{words}, but its daemon does not start: {why}"))
+    })?;
+    let is_member = matches!(MeshFile::read_mesh_id(DATA_DIR.as_ref()), Ok(Some(_)));
     if is_member && systemctl(&["is-active", DAEMON_UNIT]).is_err() {
         tell_line(
             "warning: this server is in a mesh, and its daemon is turned off. To start it: systemctl unmask baton && systemctl enable --now baton",
@@ -72,7 +73,7 @@ pub struct PackageArguments {
     compression: u32,
 }
 
-pub fn package(arguments: &PackageArguments, command: &clap::Command) -> Outcome {
+pub fn package(arguments: &PackageArguments, command: &clap::Command) -> CommandResult {
     let write = || {
         let program = arguments.program.as_deref().map_or_else(Program::running, Program::read)?;
         let mut contents = Contents::new(program, command, &arguments.document)?;
@@ -80,10 +81,10 @@ pub fn package(arguments: &PackageArguments, command: &clap::Command) -> Outcome
         for format in &arguments.format {
             let (name, bytes) = format.make(&contents, Compression::new(arguments.compression))?;
             let path = arguments.directory.join(name);
-            Access::Public.write(&path, bytes)?;
+            FileAccess::Public.write(&path, bytes)?;
             print_line(&path.to_string_lossy());
         }
         std::io::Result::Ok(Exit::Done)
     };
-    write().map_err(|error| Failed::error(format!("the packages cannot be written: {error}")))
+    write().map_err(|error| CommandError::error(format!("the packages cannot be written: {error}")))
 }

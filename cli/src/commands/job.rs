@@ -1,6 +1,6 @@
 //! `baton job`: shows the scheduled jobs of the releases in service.
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::{JobView, RunView};
 use baton_base::id::{GroupName, JobName};
 
@@ -31,7 +31,7 @@ pub enum Command {
 }
 
 /// Lists the jobs, or shows one.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     let client = shared.client();
     let mut jobs = client.jobs().await?;
     match command {
@@ -41,7 +41,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             if let Some(group) =
                 group.as_ref().filter(|_| !groups.iter().any(|it| is_asked(&it.name)))
             {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "there is no group {group}; to list them: baton group list"
                 )));
             }
@@ -59,7 +59,9 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             let group = group.resolve(&client).await?;
             let is_it = |it: &&JobView| it.group == group.as_str() && it.name == job.as_str();
             let unknown = || {
-                Failed::refused(format!("{group} has no job {job}; to list them: baton job list"))
+                CommandError::refused(format!(
+                    "{group} has no job {job}; to list them: baton job list"
+                ))
             };
             show(shared.output, jobs.iter().find(is_it).ok_or_else(unknown)?, job_in_words);
         }

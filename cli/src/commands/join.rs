@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_backup::import;
 use baton_base::id::MeshId;
 use baton_host::daemon;
@@ -11,7 +11,7 @@ use baton_host::keys::MeshFile;
 use baton_host::store::Store;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::token::JoinToken;
-use baton_node::joining::{self, JoinError};
+use baton_node::join::{self, JoinError};
 use serde::Serialize;
 
 use crate::laptop::relay::{Feed, Relay};
@@ -47,7 +47,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// Returns the command of a laptop. A token among its words goes as input instead, which `sudo` does not log.
-    pub fn relay(&self, feed: Feed) -> Result<Relay, Failed> {
+    pub fn relay(&self, feed: Feed) -> Result<Relay, CommandError> {
         let relay = Relay::typed()?;
         Ok(match &self.token {
             Some(token) => relay.without(token).with_input(Feed::Text(token.clone())),
@@ -65,9 +65,9 @@ struct Joined {
 }
 
 /// Stores the token. If the daemon could be started, waits until the mesh has admitted this node.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let token = read_token(&arguments)?;
-    let granted = token.verified_grant().map_err(Failed::refused)?.role;
+    let granted = token.verified_grant().map_err(CommandError::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted };
     crate::package::install_if_missing(shared)?;
     let is_out = arguments.instead_of == Some(token.mesh)
@@ -75,11 +75,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || is_out) {
         leave(shared, old)?;
     }
-    let mesh = joining::join(&shared.data_dir, &token, role).map_err(|error| match error {
-        JoinError::Member(_) | JoinError::Token(_) => Failed::refused(error),
-        _ => Failed::error(error),
+    let mesh = join::join(&shared.data_dir, &token, role).map_err(|error| match error {
+        JoinError::AlreadyMember(_) | JoinError::Token(_) => CommandError::refused(error),
+        _ => CommandError::error(error),
     })?;
-    let started = daemon::restart(&shared.caller())?;
+    let started = daemon::restart(&shared.context())?;
     let name = if started {
         Some(await_admission(shared, token.mesh, arguments.no_retry).await?)
     } else {
@@ -88,14 +88,22 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let (mesh, node) = (mesh.name.to_string(), mesh.certificate.node.to_string());
     show(shared.output, &Joined { mesh, node, name }, |it| match &it.name {
         Some(name) => format!("{name} is a member of mesh {}", it.mesh),
-        None => format!("ready to join {}. Next, start the daemon: {}", it.mesh, daemon::BY_HAND),
+        None => format!(
+            "ready to join {}. Next, start the daemon: {}",
+            it.mesh,
+            daemon::MANUAL_START_HINT
+        ),
     });
     Ok(Exit::Done)
 }
 
 /// Waits until this server is a member, and returns its name.
-async fn await_admission(shared: &Shared, mesh: MeshId, no_retry: bool) -> Result<String, Failed> {
-    let admitted = daemon::admitted(&shared.caller()).await;
+async fn await_admission(
+    shared: &Shared,
+    mesh: MeshId,
+    no_retry: bool,
+) -> Result<String, CommandError> {
+    let admitted = daemon::await_admission(&shared.context()).await;
     if admitted.is_err()
         && no_retry
         && let Ok(status) = shared.client().status().await
@@ -103,29 +111,32 @@ async fn await_admission(shared: &Shared, mesh: MeshId, no_retry: bool) -> Resul
         && status.refused.is_some()
     {
         leave(shared, mesh)?;
-        return Err(Failed::error(format!("{}\nThe daemon is stopped", status.why_no_member())));
+        return Err(CommandError::error(format!(
+            "{}\nThe daemon is stopped",
+            status.describe_pending_join()
+        )));
     }
     admitted
 }
 
 /// Leaves the mesh `old`, if this server is in it.
-fn leave(shared: &Shared, old: MeshId) -> Result<(), Failed> {
-    if MeshFile::mesh_in(&shared.data_dir).map_err(Failed::error)? != Some(old) {
+fn leave(shared: &Shared, old: MeshId) -> Result<(), CommandError> {
+    if MeshFile::read_mesh_id(&shared.data_dir).map_err(CommandError::error)? != Some(old) {
         return Ok(());
     }
-    daemon::stop(&shared.caller())?;
-    let store = Store::open(&shared.data_dir).map_err(daemon::must_be_stopped)?;
-    import::leave(&store, old).map(drop).map_err(Failed::error)
+    daemon::stop(&shared.context())?;
+    let store = Store::open(&shared.data_dir).map_err(daemon::explain_store_error)?;
+    import::leave(&store, old).map(drop).map_err(CommandError::error)
 }
 
-fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
+fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
     if let Some(token) = &arguments.token {
         tell_line(
             "warning: other users of this machine can see a token in arguments: use standard input or --token-file",
         );
-        return token.parse().map_err(Failed::refused);
+        return token.parse().map_err(CommandError::refused);
     }
-    let failed = |from: &str, error: io::Error| Failed::refused(format!("{from}: {error}"));
+    let failed = |from: &str, error: io::Error| CommandError::refused(format!("{from}: {error}"));
     let text = match &arguments.token_file {
         Some(path) => {
             let read = std::fs::File::open(path).and_then(baton_files::file::read_secret);
@@ -139,5 +150,5 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
                 .map_err(|error| failed("standard input", error))?
         }
     };
-    text.parse().map_err(Failed::refused)
+    text.parse().map_err(CommandError::refused)
 }

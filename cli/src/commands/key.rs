@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{CredentialView, local_time};
-use baton_api::wall_clock::since_1970;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{CredentialView, format_local_time};
+use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_base::level::Level;
@@ -93,12 +93,12 @@ pub enum Command {
 }
 
 /// Runs a command about signing keys.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     match command {
         Command::New { services, all_services: false, deployments, .. }
             if services.is_empty() && !deployments.is_empty() =>
         {
-            Err(Failed::refused(
+            Err(CommandError::refused(
                 "--deploy needs the service that the key may deploy: add --service SERVICE",
             ))
         }
@@ -146,7 +146,7 @@ fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
 async fn warn_of_unknown_groups(
     shared: &Shared,
     named: BTreeSet<&GroupName>,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     if named.is_empty() {
         return Ok(());
     }
@@ -165,7 +165,7 @@ async fn warn_of_unknown_groups(
 async fn permissions(
     shared: &Shared,
     mut named: BTreeSet<Permission>,
-) -> Result<BTreeSet<Permission>, Failed> {
+) -> Result<BTreeSet<Permission>, CommandError> {
     let level = shared.client().status().await?.level;
     if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
         named.extend([Permission::Build, Permission::Rollback]);
@@ -176,7 +176,7 @@ async fn permissions(
             );
         }
     } else if let Some(permission) = named.first() {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: baton level raise"
         )));
     } else {
@@ -187,14 +187,19 @@ async fn permissions(
     Ok(named)
 }
 
-async fn create(shared: &Shared, name: KeyName, rights: Rights, ttl: Option<Duration>) -> Outcome {
-    let expires = ttl.map(|ttl| UnixTime(since_1970().saturating_add(ttl).as_secs()));
-    let text = credential::issue(&shared.caller(), name, rights, expires).await?.to_secret_text();
+async fn create(
+    shared: &Shared,
+    name: KeyName,
+    rights: Rights,
+    ttl: Option<Duration>,
+) -> CommandResult {
+    let expires = ttl.map(|ttl| UnixTime(unix_time().saturating_add(ttl).as_secs()));
+    let text = credential::issue(&shared.context(), name, rights, expires).await?.to_secret_text();
     show(shared.output, &json!({ "key": text }), |_| text.clone());
     Ok(Exit::Done)
 }
 
-async fn list(shared: &Shared) -> Outcome {
+async fn list(shared: &Shared) -> CommandResult {
     let credentials = shared.client().credentials().await?;
     show(shared.output, &credentials, |credentials| {
         let row = |it: &CredentialView| {
@@ -204,7 +209,7 @@ async fn list(shared: &Shared) -> Outcome {
                 listed(it.services.as_ref()),
                 listed(Some(&it.deployments)),
                 listed(it.groups.as_ref()),
-                it.expires.map_or_else(|| "never".to_owned(), local_time),
+                it.expires.map_or_else(|| "never".to_owned(), format_local_time),
                 yes(it.is_revoked),
                 listed(Some(&Vec::from_iter(it.permissions.iter().map(ToString::to_string)))),
             ]
@@ -227,8 +232,8 @@ async fn list(shared: &Shared) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn revoke(shared: &Shared, which: &str) -> Outcome {
-    let root = token::mesh_key(&shared.caller())?;
+async fn revoke(shared: &Shared, which: &str) -> CommandResult {
+    let root = token::mesh_key(&shared.context())?;
     let all = shared.client().credentials().await?;
     let is_meant = |it: &&CredentialView| {
         !it.is_revoked && (it.name == which || (which.len() >= 4 && it.key.starts_with(which)))
@@ -238,26 +243,26 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
         [one] => *one,
         [] => {
             let text = format!("there is no key {which} with rights; see baton key list");
-            return Err(Failed::refused(text));
+            return Err(CommandError::refused(text));
         }
         several => {
             let ids = several.iter().map(|it| short_id(&it.key));
             let ids = ids.collect::<Vec<String>>().join(", ");
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "several keys are called {which}: name one by its id ({ids})"
             )));
         }
     };
     let credential = Credential {
         mesh: MeshId(root.public()),
-        key: view.key.parse().map_err(Failed::error)?,
-        name: view.name.parse().map_err(Failed::error)?,
+        key: view.key.parse().map_err(CommandError::error)?,
+        name: view.name.parse().map_err(CommandError::error)?,
         serial: view.serial,
         expires: None,
         rights: Rights::all(),
     };
     credential::announce(
-        &shared.caller(),
+        &shared.context(),
         SignedCredential::issue(&root, &credential.revocation()),
     )
     .await?;
@@ -271,24 +276,27 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
 }
 
 /// Stores the key from standard input, so that it appears in no list of processes and no shell history.
-async fn store(shared: &Shared) -> Outcome {
-    let (dir, mesh) = (&shared.data_dir, keys::mesh_here(&shared.caller())?);
+async fn store(shared: &Shared) -> CommandResult {
+    let (dir, mesh) = (&shared.data_dir, keys::local_mesh(&shared.context())?);
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }
     let text = baton_files::file::read_secret(std::io::stdin())
-        .map_err(|it| Failed::refused(format!("standard input: {it}")))?;
-    let signer: Signer = text.parse().map_err(Failed::refused)?;
+        .map_err(|it| CommandError::refused(format!("standard input: {it}")))?;
+    let signer: Signer = text.parse().map_err(CommandError::refused)?;
     if signer.credential().mesh != mesh.mesh {
-        return Err(Failed::refused(format!("this is a key of another mesh than {}", mesh.name)));
+        return Err(CommandError::refused(format!(
+            "this is a key of another mesh than {}",
+            mesh.name
+        )));
     }
-    keys::store_signer(dir, &signer).map_err(Failed::refused)?;
-    let next = match daemon::restart(&shared.caller())? {
-        true => daemon::admitted(&shared.caller()).await.map(|_| "")?,
+    keys::store_signer(dir, &signer).map_err(CommandError::refused)?;
+    let next = match daemon::restart(&shared.context())? {
+        true => daemon::await_admission(&shared.context()).await.map(|_| "")?,
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();
-    let words = baton_api::with_todays_names(format!(
+    let words = baton_api::with_current_names(format!(
         "this server signs {rights} with the key {name}{next}"
     ));
     done(shared.output, json!({"key": name}), &words);

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Outcome};
-use baton_balancer::configuration::{self, Applied, RELOAD, Request};
+use baton_api::exit::{CommandResult, Exit};
+use baton_balancer::haproxy_config::{
+    self, BalancerApplyReport, DEFAULT_RELOAD_COMMAND, HaProxyRequest,
+};
 use baton_balancer::nginx;
 use serde_json::json;
 
@@ -75,12 +77,12 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE", conflicts_with = "diff")]
     apply: Option<PathBuf>,
     /// Command that makes HAProxy load its configuration.
-    #[arg(long, env = "BATON_HAPROXY_RELOAD", default_value = RELOAD)]
+    #[arg(long, env = "BATON_HAPROXY_RELOAD", default_value = DEFAULT_RELOAD_COMMAND)]
     reload: String,
 }
 
 /// Prints, compares or applies the configuration.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     match command {
         Command::Haproxy(arguments) => for_haproxy(shared, arguments).await,
         Command::Nginx(arguments) => for_nginx(shared, arguments).await,
@@ -90,38 +92,39 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 async fn for_nginx(
     shared: &Shared,
     NginxArguments { group, upstream, no_cookie, sites, apply }: NginxArguments,
-) -> Outcome {
-    let request = nginx::Request {
+) -> CommandResult {
+    let request = nginx::NginxRequest {
         group: group.resolve(&shared.client()).await?,
         upstream,
         no_cookie,
         edits_sites: sites,
     };
     match apply {
-        true => show(shared, nginx::apply(&shared.caller(), &request).await?),
-        false => print_line(&nginx::difference(&shared.caller(), &request).await?),
+        true => show(shared, nginx::apply(&shared.context(), &request).await?),
+        false => print_line(&nginx::diff(&shared.context(), &request).await?),
     }
     Ok(Exit::Done)
 }
 
-fn show(shared: &Shared, Applied { backend, changed, used, warnings, words }: Applied) {
+fn show(
+    shared: &Shared,
+    BalancerApplyReport { backend, changed, used, warnings, message: words }: BalancerApplyReport,
+) {
     let result =
         json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
     done(shared.output, result, &words);
 }
 
-async fn for_haproxy(shared: &Shared, arguments: Arguments) -> Outcome {
+async fn for_haproxy(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { group, backend, httpchk, http2, no_cookie, diff, apply, reload } = arguments;
     let group = group.resolve(&shared.client()).await?;
     let reload = apply.is_some().then_some(reload);
-    let (caller, request) =
-        (shared.caller(), Request { group, backend, httpchk, http2, no_cookie, reload });
+    let (context, request) =
+        (shared.context(), HaProxyRequest { group, backend, httpchk, http2, no_cookie, reload });
     match (apply, diff) {
-        (Some(file), _) => show(shared, configuration::apply(&caller, &request, &file).await?),
-        (None, Some(file)) => {
-            print_line(&configuration::difference(&caller, &request, &file).await?)
-        }
-        (None, None) => print_line(&configuration::backend(&caller, &request).await?),
+        (Some(file), _) => show(shared, haproxy_config::apply(&context, &request, &file).await?),
+        (None, Some(file)) => print_line(&haproxy_config::diff(&context, &request, &file).await?),
+        (None, None) => print_line(&haproxy_config::render_backend(&context, &request).await?),
     }
     Ok(Exit::Done)
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::ByPerson;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::AdminRequest;
 use baton_base::level::Level;
 use baton_host::keys;
 use baton_provision::admission::token;
@@ -39,19 +39,20 @@ pub struct Arguments {
 }
 
 /// Takes this server out of the mesh.
-pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> CommandResult {
     let client = shared.client();
     let status = client.status().await?;
-    let server = status.node.clone().ok_or_else(|| Failed::refused(status.why_no_member()))?;
-    if token::can_issue(&shared.caller()) {
-        return Err(Failed::refused(format!(
+    let server =
+        status.node.clone().ok_or_else(|| CommandError::refused(status.describe_pending_join()))?;
+    if token::can_issue(&shared.context()) {
+        return Err(CommandError::refused(format!(
             "{server} has the mesh's key, without which nobody can make a token or a signing key. Move {} to the data directory of \
              a server that stays, and repeat this command",
             shared.data_dir.join("root.key").display()
         )));
     }
     if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "this needs the features of baton 0.4 (level 4), which are not turned on yet: baton level. Until then: baton drain {server}, and baton server remove {server}"
         )));
     }
@@ -64,15 +65,15 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
     };
     await_permit(shared, &mut signals, (&server, id), "the server stays", timeout).await?;
     let data = client.server_data(&server).await;
-    let mut left = client.leave(&ByPerson { person: person() }).await;
+    let mut left = client.leave(&AdminRequest { person: user_name() }).await;
     for _ in 1..ATTEMPTS_MAX {
         if left.as_ref().is_err_and(|it| it.exit == Exit::NoQuorum) {
-            left = client.leave(&ByPerson { person: person() }).await;
+            left = client.leave(&AdminRequest { person: user_name() }).await;
         }
     }
     if let Err(failed) = left {
         report_surely(shared, id, WorkState::Returned, &server).await?;
-        return Err(Failed {
+        return Err(CommandError {
             message: format!("{server} has not left: {}", failed.message),
             ..failed
         });
@@ -82,7 +83,7 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
         Ok(data) if !data.places.is_empty() => left_on(&server, data).unwrap_or_default(),
         _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
     };
-    let key = keys::signer_here(&shared.caller()).ok().flatten().map(|it| {
+    let key = keys::local_signer(&shared.context()).ok().flatten().map(|it| {
         format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", it.credential().key)
     });
     let rest = rest + &key.unwrap_or_default();

@@ -1,8 +1,8 @@
 //! `baton level`: shows or raises the level of the mesh.
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::ByPerson;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::AdminRequest;
 use baton_api::view::LevelView;
 use baton_base::level::Level;
 
@@ -32,12 +32,12 @@ pub enum Command {
     Highest,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     match arguments.command {
         None | Some(Command::Show) => {}
         Some(Command::Raise) => {
             present(shared).await?;
-            shared.client().raise_level(&ByPerson { person: person() }).await?;
+            shared.client().raise_level(&AdminRequest { person: user_name() }).await?;
         }
         Some(Command::Highest) => {
             print_line(&Level::HIGHEST.to_string());
@@ -48,16 +48,19 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn present(shared: &Shared) -> Result<LevelView, Failed> {
+async fn present(shared: &Shared) -> Result<LevelView, CommandError> {
     let level = shared.client().status().await?.level;
     level.ok_or_else(|| {
-        Failed::refused("the daemon of this server is older than this command: baton upgrade FILE")
+        CommandError::refused(
+            "the daemon of this server is older than this command: baton upgrade FILE",
+        )
     })
 }
 
 fn in_words(level: &LevelView) -> String {
     let highest =
         || format!("the mesh is at level {}, the highest that this baton has", level.mesh);
-    let lines = std::iter::once(level.outlook().unwrap_or_else(highest)).chain(level.problems());
+    let lines = std::iter::once(level.describe_next_raise().unwrap_or_else(highest))
+        .chain(level.problems());
     lines.collect::<Vec<_>>().join("\n")
 }

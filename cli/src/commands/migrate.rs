@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_backup::first_format::{Migrated, migrate};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_backup::format_v1::{MigrationSummary, migrate};
 use baton_host::daemon;
-use baton_node::succession::SuccessionError;
+use baton_node::restore::MeshRestoreError;
 use serde_json::json;
 
 use crate::options::node_config::load_config;
@@ -29,17 +29,18 @@ pub struct Arguments {
     as_is: bool,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let config = load_config(shared, arguments.config, |_| None)?;
     let migrated =
         migrate(&config.data_dir, &config.run_dir, arguments.as_is).await.map_err(|error| {
             match error {
-                SuccessionError::Store(error) => daemon::must_be_stopped(error),
-                SuccessionError::Refused(_) => Failed::refused(error),
-                _ => Failed::error(error),
+                MeshRestoreError::Store(error) => daemon::explain_store_error(error),
+                MeshRestoreError::Refused(_) => CommandError::refused(error),
+                _ => CommandError::error(error),
             }
         })?;
-    let Some(Migrated { mesh, is_founder, stopped, lost_commands, old_files }) = migrated else {
+    let Some(MigrationSummary { mesh, is_founder, stopped, lost_commands, old_files }) = migrated
+    else {
         let words = format!("{} has the present format already", config.data_dir.display());
         done(shared.output, json!({"migrated": false}), &words);
         return Ok(Exit::Done);

@@ -1,9 +1,9 @@
 //! `baton notify`: tries the destinations of notifications.
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::monitoring::Trial;
-use baton_api::request::ByPerson;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::monitoring::NotificationTestResult;
+use baton_api::request::AdminRequest;
 
 use crate::options::shared::Shared;
 use crate::terminal::output::show;
@@ -18,16 +18,17 @@ use crate::terminal::output::show;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared) -> Outcome {
-    let request = ByPerson { person: person() };
+pub async fn run(shared: &Shared) -> CommandResult {
+    let request = AdminRequest { person: user_name() };
     let trials = shared.client().try_notifications(&request).await?;
     if trials.is_empty() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
              example node.toml), then: baton config reload",
         ));
     }
-    let line = |Trial { destination, error }: &Trial| match error {
+    let line = |NotificationTestResult { destination, error }: &NotificationTestResult| match error
+    {
         None => format!("{destination}: sent\n"),
         Some(error) => format!("{destination}: failed: {error}\n"),
     };

@@ -1,6 +1,6 @@
 //! `baton permit`: lists the open permits.
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::{PermitView, PurposeView};
 
 use crate::options::shared::Shared;
@@ -23,7 +23,7 @@ enum Command {
     List,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let (None | Some(Command::List)) = arguments.command;
     let permits = shared.client().permits().await?;
     show(shared.output, &permits, |permits| {

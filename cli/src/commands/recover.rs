@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::TakeoverRequest;
 use baton_base::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_host::daemon;
@@ -49,14 +49,16 @@ pub struct Arguments {
 }
 
 /// Stores the keys that the recovery key stands for, and restores the majority of the voters if necessary.
-pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
     let dir = &shared.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
+    let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
+    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
     let mesh = mesh.ok_or_else(|| {
-        Failed::refused("this server is in no mesh; run baton recover on one of the mesh's servers")
+        CommandError::refused(
+            "this server is in no mesh; run baton recover on one of the mesh's servers",
+        )
     })?;
-    let known = keys::load(dir, KeyFile::Root).map_err(Failed::error)?;
+    let known = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     let had_key = known.is_some();
     let root = match known {
         Some(root) => root,
@@ -64,7 +66,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
     };
     let mut facts = Vec::new();
     if !had_key {
-        facts.push(match daemon::restart(&shared.caller())? {
+        facts.push(match daemon::restart(&shared.context())? {
             true => "this server can make tokens and deploy releases".to_owned(),
             false => {
                 let text =
@@ -73,15 +75,15 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
                 return Ok(Exit::Done);
             }
         });
-        daemon::admitted(&shared.caller()).await?;
+        daemon::await_admission(&shared.context()).await?;
     }
     if let Some(leader) = leader(shared).await? {
         if had_key && arguments.lost.is_empty() {
             let text = format!("{} has a leader, {leader}: there is nothing to recover", mesh.name);
-            return Err(Failed::refused(text));
+            return Err(CommandError::refused(text));
         }
         if !arguments.lost.is_empty() {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{} still has a majority of its voters, so that no server must take over. To remove a lost server: baton \
                  server remove {}",
                 mesh.name, arguments.lost[0]
@@ -120,28 +122,28 @@ fn names(nodes: &[NodeName]) -> String {
 }
 
 /// Asks for the recovery key, and stores the keys that it stands for.
-fn store_keys(shared: &Shared, mesh: &MeshFile) -> Result<SecretKey, Failed> {
-    let root = recovery::from_text(&recovery_key()?).map_err(Failed::refused)?;
+fn store_keys(shared: &Shared, mesh: &MeshFile) -> Result<SecretKey, CommandError> {
+    let root = recovery::from_text(&recovery_key()?).map_err(CommandError::refused)?;
     if MeshId(root.public()) != mesh.mesh {
         let text = format!("this is the recovery key of another mesh than {}", mesh.name);
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
-    let key_name = "recovery".parse().map_err(Failed::error)?;
-    keys::appoint_signer(&shared.data_dir, &root, key_name).map_err(Failed::error)?;
-    keys::store(&shared.data_dir, KeyFile::Root, &root).map_err(Failed::error)?;
+    let key_name = "recovery".parse().map_err(CommandError::error)?;
+    keys::create_signer(&shared.data_dir, &root, key_name).map_err(CommandError::error)?;
+    keys::store(&shared.data_dir, KeyFile::Root, &root).map_err(CommandError::error)?;
     Ok(root)
 }
 
 /// Reads the key from standard input, so that it appears in no list of processes and no shell history.
-fn recovery_key() -> Result<String, Failed> {
+fn recovery_key() -> Result<String, CommandError> {
     if std::io::stdin().is_terminal() {
         eprintln!("Recovery key (14 groups of four letters):");
     }
-    crate::options::value::first_line_of_input().map_err(Failed::error)
+    crate::options::value::first_line_of_input().map_err(CommandError::error)
 }
 
 /// Returns the leader of the mesh, after the time for an election.
-async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
+async fn leader(shared: &Shared) -> Result<Option<String>, CommandError> {
     let until = Instant::now() + ELECTED_WITHIN;
     loop {
         let status = shared.client().status().await?;
@@ -153,7 +155,11 @@ async fn leader(shared: &Shared) -> Result<Option<String>, Failed> {
 }
 
 /// Makes this server the only voter of the mesh, without the lost servers.
-async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> Result<(), Failed> {
+async fn take_over(
+    shared: &Shared,
+    root: &SecretKey,
+    arguments: &Arguments,
+) -> Result<(), CommandError> {
     let lost = &arguments.lost;
     let client = shared.client();
     let status = client.status().await?;
@@ -162,7 +168,7 @@ async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> 
     let names_all = voters.iter().all(|it| lost.iter().any(|name| name.as_str() == it.name));
     if nodes.len() > FULL_MESH_MAX && !voters.iter().any(|it| it.id == status.id) && !names_all {
         let names: Vec<_> = voters.iter().map(|it| it.name.as_str()).collect();
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "in a mesh of this size, only the voters know which of them are left: run this on one of {}. If all of them are lost, \
              name each with --off",
             names.join(", ")
@@ -172,7 +178,7 @@ async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> 
     if lost.is_empty() {
         let names: Vec<_> = silent.iter().map(|it| it.name.clone()).collect();
         let options: String = names.iter().map(|name| format!(" --off {name}")).collect();
-        return Err(Failed::refused(match names.as_slice() {
+        return Err(CommandError::refused(match names.as_slice() {
             [] => "all voters answer, but none leads: see baton doctor".to_owned(),
             _ => format!(
                 "the mesh has no leader. Voters without an answer: {}. Start them again. Only if they are switched off for good: \
@@ -183,23 +189,24 @@ async fn take_over(shared: &Shared, root: &SecretKey, arguments: &Arguments) -> 
     }
     let of_name = |name: &NodeName| {
         let found = nodes.iter().find(|it| it.name == name.as_str());
-        let found = found.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
+        let found =
+            found.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
         if found.connected {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{name} is not off: this server is connected to it"
             )));
         }
-        found.id.parse().map_err(Failed::error)
+        found.id.parse().map_err(CommandError::error)
     };
     let lost: BTreeSet<NodeId> = lost.iter().map(of_name).collect::<Result<_, _>>()?;
     // Two servers that take over at the same time must not begin at the same entry.
-    let random = keys::random().map_err(Failed::error)?;
+    let random = keys::random_seed().map_err(CommandError::error)?;
     let random = u64::from(u32::from_le_bytes([random[0], random[1], random[2], 0]));
     let at = LogIndex(status.log_floor.saturating_add(ENTRIES_SKIPPED).saturating_add(random));
-    let voter = status.id.parse().map_err(Failed::error)?;
+    let voter = status.id.parse().map_err(CommandError::error)?;
     let takeover = Takeover { mesh: MeshId(root.public()), voter, at, lost };
     let takeover = SignedTakeover::issue(root, &takeover);
-    let request = TakeoverRequest { takeover, as_is: arguments.as_is, person: person() };
+    let request = TakeoverRequest { takeover, as_is: arguments.as_is, person: user_name() };
     client.take_over(&request).await?;
     Ok(())
 }

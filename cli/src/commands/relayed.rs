@@ -5,8 +5,8 @@ use std::io::{self, BufReader, Read};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_source::upload::cache::Cache;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_source::upload::cache::UploadCache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::options::shared::Shared;
@@ -35,22 +35,28 @@ impl Read for Impatient {
 }
 
 /// `baton receive`: takes an upload from standard input.
-pub fn receive() -> Outcome {
-    let (cache, input) =
-        (Cache::here()?, io::stdin().as_fd().try_clone_to_owned().map_err(Failed::error)?);
+pub fn receive() -> CommandResult {
+    let (cache, input) = (
+        UploadCache::open_default()?,
+        io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?,
+    );
     let received = tokio::task::block_in_place(|| {
         cache.receive(BufReader::new(Impatient(input.into())), io::stdout())
     });
     received
         .map(|()| Exit::Done)
-        .map_err(|error| Failed::error(format!("the upload has failed: {error}")))
+        .map_err(|error| CommandError::error(format!("the upload has failed: {error}")))
 }
 
 /// `baton setup-step`: takes the step in standard input, and prints its result.
-pub async fn setup_step(shared: &Shared) -> Outcome {
+pub async fn setup_step(shared: &Shared) -> CommandResult {
     let mut json = Vec::new();
-    io::stdin().lock().take(STEP_BYTES_MAX).read_to_end(&mut json).map_err(Failed::refused)?;
-    let step: Step = serde_json::from_slice(&json).map_err(Failed::refused)?;
+    io::stdin()
+        .lock()
+        .take(STEP_BYTES_MAX)
+        .read_to_end(&mut json)
+        .map_err(CommandError::refused)?;
+    let step: Step = serde_json::from_slice(&json).map_err(CommandError::refused)?;
     print_line(&step.take(shared).await?.to_string());
     Ok(Exit::Done)
 }

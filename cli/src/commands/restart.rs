@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_api::exit::Outcome;
+use baton_api::exit::CommandResult;
 use baton_base::id::NodeName;
 
 use crate::options::group::GroupOption;
@@ -36,8 +36,9 @@ pub struct Arguments {
 }
 
 /// Requests the restart, and waits for its end.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let (caller, group) = (shared.caller(), &arguments.group.resolve_own(&shared.client()).await?);
-    let started = baton_deploy::restart(&caller, group, arguments.node).await?;
-    follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+    let (context, group) =
+        (shared.context(), &arguments.group.resolve_own(&shared.client()).await?);
+    let started = baton_deploy::restart(&context, group, arguments.node).await?;
+    follow(&context, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
-use baton_api::exit::{Failed, code_of};
-use baton_api::systemctl::escaped;
+use baton_api::exit::{CommandError, shell_exit_code};
+use baton_api::systemctl::escape_dollars;
 use baton_service::environment::ServiceEnvironment;
 
 use crate::laptop::Laptop;
@@ -56,7 +56,7 @@ impl Arguments {
 ///
 /// # Errors
 /// The command cannot be run.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
+pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, CommandError> {
     let Arguments { group, on, bypass_entrypoint, command } = arguments;
     if let Some(laptop) = &shared.laptop {
         let server = match on {
@@ -84,8 +84,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         ServiceEnvironment::Shim { directory, mut variables, secrets_file } => {
             if let Some(file) = secrets_file {
                 let text = std::fs::read(&file)
-                    .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
-                variables.append(&mut serde_json::from_slice(&text).map_err(Failed::error)?);
+                    .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
+                variables.append(&mut serde_json::from_slice(&text).map_err(CommandError::error)?);
             }
             let mut run = Command::new(SHELL[0]);
             run.args(&SHELL[1..]).args(command).current_dir(directory).envs(variables);
@@ -95,7 +95,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
 }
 
 /// Logs in to a server of the group: the one through which the laptop works, if that is in it.
-async fn server_of(laptop: &Laptop, group: GroupOption) -> Result<Arc<Remote>, Failed> {
+async fn server_of(laptop: &Laptop, group: GroupOption) -> Result<Arc<Remote>, CommandError> {
     let entry = Arc::new(laptop.enter()?);
     let mesh = Mesh::There(Arc::clone(&entry));
     let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
@@ -112,7 +112,7 @@ async fn run_in_unit(
     unit: &str,
     settings: &[String],
     command: &[OsString],
-) -> Result<ExitCode, Failed> {
+) -> Result<ExitCode, CommandError> {
     let mut run = in_unit(unit, settings, command);
     if has_terminal() { Err(cannot_run(&run.exec())) } else { follow(run, unit).await }
 }
@@ -123,14 +123,14 @@ fn in_unit(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     run.args(["--quiet", "--wait", "--collect", "--service-type=exec"]);
     run.arg(if has_terminal() { "--pty" } else { "--pipe" }).arg(format!("--unit={unit}"));
     settings.iter().for_each(|setting| _ = run.args(["-p", setting]));
-    let words = command.iter().map(|word| escaped(&word.to_string_lossy()));
+    let words = command.iter().map(|word| escape_dollars(&word.to_string_lossy()));
     run.arg("--").args(words);
     run
 }
 
 /// Waits for the end of a command without a terminal. Stops it if this process is interrupted, or if nobody reads its
 /// output any more, as after a lost connection.
-async fn follow(run: Command, unit: &str) -> Result<ExitCode, Failed> {
+async fn follow(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
     let mut signals = Signals::catch()?;
     let mut running = tokio::process::Command::from(run)
         // Ctrl-C reaches only this process, which then stops the unit.
@@ -138,17 +138,17 @@ async fn follow(run: Command, unit: &str) -> Result<ExitCode, Failed> {
         .spawn()
         .map_err(|it| cannot_run(&it))?;
     tokio::select! {
-        ended = running.wait() => return ended.map(code_of).map_err(Failed::error),
+        ended = running.wait() => return ended.map(shell_exit_code).map_err(CommandError::error),
         _ = signals.next() => {}
         () = unheard() => {}
     }
     let stopped = tokio::process::Command::new("systemctl").args(["stop", unit]).status().await;
-    stopped.map_err(Failed::error)?;
-    running.wait().await.map(code_of).map_err(Failed::error)
+    stopped.map_err(CommandError::error)?;
+    running.wait().await.map(shell_exit_code).map_err(CommandError::error)
 }
 
-fn cannot_run(error: &std::io::Error) -> Failed {
-    Failed::error(format!("the command cannot be run: {error}"))
+fn cannot_run(error: &std::io::Error) -> CommandError {
+    CommandError::error(format!("the command cannot be run: {error}"))
 }
 
 /// Runs the command on another server, with the input of this process.
@@ -157,7 +157,7 @@ async fn relayed(
     group: GroupOption,
     bypass_entrypoint: bool,
     command: Vec<OsString>,
-) -> Result<ExitCode, Failed> {
+) -> Result<ExitCode, CommandError> {
     let words = ["run".to_owned()]
         .into_iter()
         .chain(group.group.map(|it| format!("--group={it}")))
@@ -167,7 +167,7 @@ async fn relayed(
         .with_input(Feed::Own)
         .status(server)
         .await
-        .map(code_of)
+        .map(shell_exit_code)
 }
 
 fn has_terminal() -> bool {

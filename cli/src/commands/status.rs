@@ -6,10 +6,13 @@ use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::finding::Finding;
-use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_time, span};
-use baton_api::wall_clock::since_1970;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::problems::Problem;
+use baton_api::view::{
+    GroupView, MessageLevel, Overview, ServiceState, StatusMessage, format_duration,
+    format_local_time,
+};
+use baton_api::wall_clock::unix_time;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
 use baton_rollout::monitor::problems::CONFIRM_DELAY;
@@ -23,7 +26,7 @@ use crate::views::groups::groups_table;
 /// Number of servers in one state that are named. Further ones are counted.
 const NAMED_MAX: usize = 6;
 
-pub async fn run(shared: &Shared, check: bool) -> Outcome {
+pub async fn run(shared: &Shared, check: bool) -> CommandResult {
     let explain = |failed| with_config_error(shared, failed);
     if check {
         outwait_reloads(shared).await;
@@ -31,7 +34,7 @@ pub async fn run(shared: &Shared, check: bool) -> Outcome {
     let status = match shared.output {
         Format::Json => {
             let mut status = shared.client().status().await.map_err(explain)?;
-            status.word_problems(relay::reader());
+            status.render_problems(relay::reader());
             show(Format::Json, &status, |_| String::new());
             status
         }
@@ -46,14 +49,14 @@ pub async fn run(shared: &Shared, check: bool) -> Outcome {
             overview.status
         }
     };
-    let has_problem = status.notices_of(Level::Problem).next().is_some();
+    let has_problem = status.messages_at(MessageLevel::Problem).next().is_some();
     Ok(if check && has_problem { Exit::Paused } else { Exit::Done })
 }
 
 /// Waits a moment for the end of problems that are all new: daemons miss each other while they take up a change.
 async fn outwait_reloads(shared: &Shared) {
-    let is_new = |problem: &Finding| {
-        problem.since.is_none_or(|since| since_1970().as_secs().abs_diff(since) < CONFIRM_DELAY)
+    let is_new = |problem: &Problem| {
+        problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY)
     };
     for _ in 0..CONFIRM_DELAY {
         if shared
@@ -69,20 +72,20 @@ async fn outwait_reloads(shared: &Shared) {
 }
 
 /// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
-async fn unshared(shared: &Shared, groups: &[GroupView]) -> Vec<Notice> {
+async fn unshared(shared: &Shared, groups: &[GroupView]) -> Vec<StatusMessage> {
     let (client, mut asked) = (&shared.client(), Vec::new());
     for group in groups.iter().filter(|it| it.members > 1 && !it.settings.separate_files) {
         asked.push(async move {
             let text =
                 format!("{}: {}", group.name, client.effects(&group.name).await.ok()?.unshared?);
-            Some(Notice { level: Level::Advice, text })
+            Some(StatusMessage { level: MessageLevel::Advice, text })
         });
     }
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Replaces the advice to start the daemon, if the daemon would refuse this machine's `node.toml`.
-fn with_config_error(shared: &Shared, failed: Failed) -> Failed {
+fn with_config_error(shared: &Shared, failed: CommandError) -> CommandError {
     let (socket, file) = (shared.socket_path(), Path::new(DEFAULT_CONFIG));
     // A user who cannot read the file or use the socket needs other advice.
     let is_down =
@@ -94,13 +97,13 @@ fn with_config_error(shared: &Shared, failed: Failed) -> Failed {
     let message = format!(
         "no baton node answers, and none can start with this configuration:\n{why}\nCorrect the file, and run: systemctl restart baton"
     );
-    Failed { message, ..failed }
+    CommandError { message, ..failed }
 }
 
 fn in_words(overview: &Overview) -> String {
     let it = &overview.status;
     if it.node.is_none() {
-        return it.why_no_member();
+        return it.describe_pending_join();
     }
     let mesh = format!(
         "mesh     {}\nnode     {}\nmembers  {}, {} connected\nleader   {}\nvoters   {} ({})",
@@ -110,22 +113,22 @@ fn in_words(overview: &Overview) -> String {
         it.connected,
         it.leader.as_deref().unwrap_or("none"),
         it.voters.join(", "),
-        it.to_spare(),
+        it.describe_fault_tolerance(),
     );
     let places: String = it.groups.iter().map(|group| places(overview, group)).collect();
-    let verdict = match it.notices_of(Level::Problem).next() {
-        None => format!("{} (to check everything anew: baton doctor)", it.verdict()),
-        Some(_) => it.verdict(),
+    let verdict = match it.messages_at(MessageLevel::Problem).next() {
+        None => format!("{} (to check everything anew: baton doctor)", it.headline()),
+        Some(_) => it.headline(),
     };
     let mut parts = vec![verdict, mesh, groups_table(&it.groups) + &places];
     // Problems come last, where the eye is after a long output.
-    for (level, heading) in Level::HEADINGS.into_iter().rev() {
+    for (level, heading) in MessageLevel::HEADINGS.into_iter().rev() {
         let lines: String = match level {
-            Level::Problem if !it.problems.is_empty() => {
+            MessageLevel::Problem if !it.problems.is_empty() => {
                 it.problems.iter().map(problem_lines).collect()
             }
             _ => it
-                .notices_of(level)
+                .messages_at(level)
                 .map(|text| format!("\n  {}", in_one_line(&for_reader(text))))
                 .collect(),
         };
@@ -135,15 +138,15 @@ fn in_words(overview: &Overview) -> String {
 }
 
 /// Returns a problem so that each command ends a line, and its age from a minute on.
-fn problem_lines(problem: &Finding) -> String {
+fn problem_lines(problem: &Problem) -> String {
     let age = problem
         .since
-        .map(|since| since_1970().as_secs().saturating_sub(since))
+        .map(|since| unix_time().as_secs().saturating_sub(since))
         .filter(|seconds| *seconds >= 60);
     let lines = problem
         .lines(relay::reader())
         .into_iter()
-        .chain(age.map(|seconds| format!("First seen {} ago", span(seconds))));
+        .chain(age.map(|seconds| format!("First seen {} ago", format_duration(seconds))));
     format!(
         "\n  {}",
         Vec::from_iter(lines.map(|line| in_one_line(&for_reader(&line)).into_owned()))
@@ -169,8 +172,8 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         count => format!("{state} {count} servers"),
     };
     let ended = group.last_rollout.as_ref().and_then(|it| it.ended_at).map(|at| {
-        let ago = span(since_1970().as_secs().saturating_sub(at));
-        format!("the last rollout ended {ago} ago ({})", local_time(at))
+        let ago = format_duration(unix_time().as_secs().saturating_sub(at));
+        format!("the last rollout ended {ago} ago ({})", format_local_time(at))
     });
     let once = group
         .once

@@ -1,7 +1,7 @@
 //! `baton task`: settles a task that has failed or was interrupted.
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::request::TaskRequest;
 use baton_base::id::TaskName;
 use serde_json::json;
@@ -33,13 +33,13 @@ pub struct Which {
 }
 
 /// Settles a task.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     let (Which { task, group }, is_done) = match command {
         Command::Again(which) => (which, false),
         Command::Done(which) => (which, true),
     };
     let group = group.resolve(&shared.client()).await?;
-    let request = TaskRequest { is_done, person: person() };
+    let request = TaskRequest { is_done, person: user_name() };
     shared.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };
     let words = format!(

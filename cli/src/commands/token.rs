@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::ByPerson;
-use baton_api::view::{TokenView, local_time};
-use baton_api::wall_clock::since_1970;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::AdminRequest;
+use baton_api::view::{TokenView, format_local_time};
+use baton_api::wall_clock::unix_time;
 use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
-use baton_provision::admission::token::{self, NewToken};
+use baton_provision::admission::token::{self, JoinTokenOptions};
 use serde::Serialize;
 use serde_json::json;
 
@@ -82,12 +82,12 @@ struct Issued {
 }
 
 /// Makes, lists or withdraws tokens.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     match arguments.command.unwrap_or(Command::New(arguments.new)) {
         Command::New(conditions) => {
             let Conditions { uses, ttl, witness, groups, balancers, addresses } = conditions;
-            let new = NewToken { uses, ttl, witness, groups, balancers, addresses };
-            let token = token::issue(&shared.caller(), new).await?;
+            let new = JoinTokenOptions { uses, ttl, witness, groups, balancers, addresses };
+            let token = token::issue(&shared.context(), new).await?;
             show(shared.output, &Issued { token: token.to_string() }, |it| it.token.clone());
         }
         Command::List => {
@@ -100,7 +100,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 fn in_rows(tokens: &[TokenView]) -> String {
-    let now = since_1970().as_secs();
+    let now = unix_time().as_secs();
     let row = |it: &TokenView| {
         let state = match it {
             it if it.is_withdrawn => "withdrawn",
@@ -112,7 +112,7 @@ fn in_rows(tokens: &[TokenView]) -> String {
             short_id(&it.token),
             state.to_owned(),
             format!("{} of {}", it.admitted, it.uses),
-            local_time(it.expires),
+            format_local_time(it.expires),
             it.role.to_string(),
             listed(it.groups.as_ref()),
             listed(it.balancers.as_ref()),
@@ -122,22 +122,24 @@ fn in_rows(tokens: &[TokenView]) -> String {
     table(&["TOKEN", "STATE", "USED", "EXPIRES", "ROLE", "GROUPS", "BALANCERS"], &rows)
 }
 
-async fn withdraw(shared: &Shared, start: &str) -> Result<(), Failed> {
+async fn withdraw(shared: &Shared, start: &str) -> Result<(), CommandError> {
     let client = shared.client();
     let tokens = client.tokens().await?;
     let mut found = tokens.iter().filter(|it| it.token.starts_with(start));
     let token = match (found.next(), found.next()) {
         (Some(token), None) => token,
         (None, _) => {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "there is no token {start}; see baton token list"
             )));
         }
         (Some(_), Some(_)) => {
-            return Err(Failed::refused(format!("several tokens start with {start}: add digits")));
+            return Err(CommandError::refused(format!(
+                "several tokens start with {start}: add digits"
+            )));
         }
     };
-    let request = ByPerson { person: person() };
+    let request = AdminRequest { person: user_name() };
     client.withdraw_token(&token.token, &request).await?;
     let id: String = short_id(&token.token);
     let words =

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::monitoring::Link;
-use baton_api::request::ByPerson;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::monitoring::SignInLink;
+use baton_api::request::AdminRequest;
 use serde_json::{Value, json};
 
 use crate::laptop::relay;
@@ -25,12 +25,12 @@ use crate::terminal::output::done;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared) -> Outcome {
+pub async fn run(shared: &Shared) -> CommandResult {
     if let Some(laptop) = &shared.laptop {
         return through_tunnel(shared, &laptop.enter()?).await;
     }
-    let request = ByPerson { person: person() };
-    let Link { address, code, seconds } = shared.client().make_link(&request).await?;
+    let request = AdminRequest { person: user_name() };
+    let SignInLink { address, code, seconds } = shared.client().make_link(&request).await?;
     // Not `localhost`: that name also stands for ::1, where another program could listen and take the code.
     let address = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
@@ -52,26 +52,28 @@ pub async fn run(shared: &Shared) -> Outcome {
 }
 
 /// Opens a tunnel to the page of a server, and prints a link through it.
-async fn through_tunnel(shared: &Shared, server: &Remote) -> Outcome {
+async fn through_tunnel(shared: &Shared, server: &Remote) -> CommandResult {
     let answer: Value = server.ask("web", Input::Nothing)?;
     let parts = answer["link"].as_str().and_then(|it| it.strip_prefix("http://")?.split_once('/'));
     let parts = parts.and_then(|(address, rest)| Some((address.parse::<SocketAddr>().ok()?, rest)));
-    let (there, rest) =
-        parts.ok_or_else(|| Failed::error(format!("{}: its link cannot be read", server.host)))?;
+    let (there, rest) = parts
+        .ok_or_else(|| CommandError::error(format!("{}: its link cannot be read", server.host)))?;
     // The same port if it is free, so that a bookmark stays right.
     let free =
         |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).and_then(|it| it.local_addr()).ok();
     let here =
         [there.port(), 0].into_iter().filter_map(free).find(|here| server.forward(*here, there));
-    let link =
-        format!("http://{}/{rest}", here.ok_or_else(|| Failed::error("ssh opens no tunnel"))?);
+    let link = format!(
+        "http://{}/{rest}",
+        here.ok_or_else(|| CommandError::error("ssh opens no tunnel"))?
+    );
     let words = format!(
         "{link}\nThis link works once. The tunnel to {} stays open until Ctrl-C.",
         server.host
     );
     done(shared.output, json!({"link": link, "seconds": answer["seconds"]}), &words);
     // This ends with the connection, which closes its input.
-    let (input, _open) = std::io::pipe().map_err(Failed::error)?;
+    let (input, _open) = std::io::pipe().map_err(CommandError::error)?;
     let waiting = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
     relay::wait(server, waiting).await.map(|_| Exit::Done)
 }

@@ -1,6 +1,6 @@
 //! Processes of a demo: starts them, and makes sure that they end.
 
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -71,7 +71,7 @@ impl Processes {
     /// # Errors
     /// Fails if the process cannot be started.
     pub fn start(&mut self, mut command: Command, log: &Path) -> io::Result<()> {
-        let log = Access::Private.file(log)?;
+        let log = FileAccess::Private.create_file(log)?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         self.started.push(child);
         Ok(())
@@ -125,6 +125,6 @@ fn make_dir() -> io::Result<PathBuf> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     let place = place.canonicalize()?.join(format!("btn-{:08x}", u32::from_ne_bytes(bytes)));
-    Access::Private.new_directory(&place)?;
+    FileAccess::Private.create_new_directory(&place)?;
     Ok(place)
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use baton_api::exit::Exit;
-use baton_api::view::{GroupView, RolloutView, Transfer};
-use baton_balancer::program::find;
-use baton_files::access::Access;
+use baton_api::view::{GroupView, ReleaseTransferView, RolloutView};
+use baton_balancer::binary::find_haproxy;
+use baton_files::access::FileAccess;
 use baton_users::load::{Load, Served};
 use tokio::time::sleep;
 
@@ -109,7 +109,7 @@ impl Play<'_> {
 
     async fn found(&mut self) -> anyhow::Result<()> {
         let founder = self.founder()?.clone();
-        Access::Private.new_directory(&founder.dir)?;
+        FileAccess::Private.create_new_directory(&founder.dir)?;
         let data = founder.data().display().to_string();
         self.baton(&["init", "demo", "--data-dir", &data]).await.context("baton init")?;
         self.start_node(&founder, None)
@@ -129,7 +129,7 @@ impl Play<'_> {
         let token = said.split_whitespace().find(|word| word.starts_with("btn1."));
         let token = token.context("baton token printed no token")?;
         for node in self.nodes.clone().iter().skip(1) {
-            Access::Private.new_directory(&node.dir)?;
+            FileAccess::Private.create_new_directory(&node.dir)?;
             let file = node.dir.join("token");
             write_secret(&file, token)?;
             self.start_node(node, Some(&file))?;
@@ -157,9 +157,9 @@ impl Play<'_> {
     }
 
     fn start_node(&mut self, node: &Node, token: Option<&std::path::Path>) -> anyhow::Result<()> {
-        let reads = token.is_none() && find().is_some();
+        let reads = token.is_none() && find_haproxy().is_some();
         let haproxy = reads.then(|| haproxy::socket(self.processes.dir()));
-        Access::Private.write(node.config(), node.config_text(token, haproxy.as_deref()))?;
+        FileAccess::Private.write(node.config(), node.config_text(token, haproxy.as_deref()))?;
         let mut command = self.processes.baton(&["node", "--config"]);
         command.arg(node.config());
         self.processes.start(command, &node.log()).with_context(|| format!("node {}", node.name))
@@ -222,7 +222,7 @@ impl Play<'_> {
         let tree = self.tree(version).display().to_string();
         let words =
             ["deploy", &tree, "-g", "web", "--version", version, "-o", "json", "--socket", &socket];
-        let log = Access::Private.file(self.log_of(version))?;
+        let log = FileAccess::Private.create_file(self.log_of(version))?;
         let mut command = self.processes.baton(&words);
         let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let begun = Instant::now();
@@ -309,10 +309,10 @@ impl Play<'_> {
 
     /// Starts HAProxy, if it is installed.
     fn start_haproxy(&mut self) -> anyhow::Result<()> {
-        let Some(program) = find() else { return Ok(()) };
+        let Some(program) = find_haproxy() else { return Ok(()) };
         let dir = self.processes.dir().to_owned();
         let file = dir.join("haproxy.cfg");
-        Access::Private.write(&file, haproxy::config(&self.nodes, self.front, &dir))?;
+        FileAccess::Private.write(&file, haproxy::config(&self.nodes, self.front, &dir))?;
         let mut command = self.processes.command(&program);
         command.arg("-db").arg("-f").arg(file);
         self.processes.start(command, &dir.join("haproxy.log")).context("HAProxy")
@@ -320,7 +320,7 @@ impl Play<'_> {
 
     /// Waits until HAProxy passes requests on, or uses a stand-in inside the demo if HAProxy is not installed.
     async fn balance(&mut self) -> anyhow::Result<(Arc<Front>, &'static str)> {
-        if find().is_none() {
+        if find_haproxy().is_none() {
             self.view.say("no HAProxy is installed: a stand-in asks the agents and the checks");
             return Ok((Front::direct(&self.nodes), "a stand-in for HAProxy"));
         }
@@ -356,7 +356,7 @@ impl Play<'_> {
             told.push(transfers::of(node, "v2").await);
         }
         // A node that has only a part of the release would seem to need little, so the sum is unknown then.
-        let of_staged = |told: &Option<Transfer>| {
+        let of_staged = |told: &Option<ReleaseTransferView>| {
             Some(told.as_ref().filter(|told| told.staged)?.bytes_received)
         };
         let received = told.iter().skip(1).map(of_staged).sum();
@@ -410,7 +410,7 @@ impl Play<'_> {
         self.view.tell(&format!("  {program} nodes --socket {socket}"));
         self.view
             .tell(&format!("  {program} deploy {dir}/v1 -g web --version v3 --socket {socket}"));
-        if find().is_some() {
+        if find_haproxy().is_some() {
             self.view.tell(&format!("  curl http://127.0.0.1:{front}/VERSION"));
         }
         self.view
@@ -453,5 +453,5 @@ fn count_nodes(text: &str) -> Option<usize> {
 
 fn write_secret(file: &std::path::Path, text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
-    Access::Private.new_file(file)?.write_all(text.as_bytes())
+    FileAccess::Private.create_new_file(file)?.write_all(text.as_bytes())
 }

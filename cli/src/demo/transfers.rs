@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_api::client::Client;
-use baton_api::view::Transfer;
+use baton_api::client::ApiClient;
+use baton_api::view::ReleaseTransferView;
 use tokio::time::timeout;
 
 use super::plan::Node;
@@ -12,7 +12,7 @@ use super::plan::Node;
 const WITHIN: Duration = Duration::from_secs(2);
 
 /// Returns a node's transfer of a version; `None` if the node does not report one.
-pub async fn of(node: &Node, version: &str) -> Option<Transfer> {
-    let all = timeout(WITHIN, Client::Local(node.socket()).transfers()).await.ok()?.ok()?;
+pub async fn of(node: &Node, version: &str) -> Option<ReleaseTransferView> {
+    let all = timeout(WITHIN, ApiClient::Local(node.socket()).transfers()).await.ok()?.ok()?;
     all.into_iter().find(|transfer| transfer.version.as_deref() == Some(version))
 }

@@ -1,6 +1,6 @@
 //! Trees of files that become version 1 and version 2.
 
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -58,8 +58,8 @@ impl Definition<'_> {
     /// # Errors
     /// Fails if the files cannot be written.
     pub fn write(&self, tree: &Path, version: &str) -> io::Result<()> {
-        Access::Public.write(tree.join(VERSION_FILE), format!("{version}\n"))?;
-        Access::Public.write(tree.join("baton.toml"), self.text())
+        FileAccess::Public.write(tree.join(VERSION_FILE), format!("{version}\n"))?;
+        FileAccess::Public.write(tree.join("baton.toml"), self.text())
     }
 }
 
@@ -74,11 +74,11 @@ pub fn make(tree: &Path) -> io::Result<()> {
     for (n, size) in sizes.enumerate() {
         let directory = tree.join(format!("part{:02}", n / FILES_PER_DIRECTORY));
         if n % FILES_PER_DIRECTORY == 0 {
-            Access::Public.directory(&directory)?;
+            FileAccess::Public.ensure_directory(&directory)?;
         }
         bytes.resize(size, 0);
         random.fill(&mut bytes);
-        Access::Public.write(directory.join(format!("file{n:04}")), &bytes)?;
+        FileAccess::Public.write(directory.join(format!("file{n:04}")), &bytes)?;
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ pub fn make(tree: &Path) -> io::Result<()> {
 /// # Errors
 /// Fails if something cannot be read or written.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    Access::Public.directory(to)?;
+    FileAccess::Public.ensure_directory(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (kind, to) = (entry.file_type()?, to.join(entry.file_name()));
@@ -137,7 +137,7 @@ pub fn change(tree: &Path) -> io::Result<()> {
         let changed = (bytes.len() / 2).min(CHANGED_BYTES_MAX);
         let mut new = vec![0; changed + GROWTH_BYTES];
         random.fill(&mut new);
-        let mut file = Access::Public.file(path)?;
+        let mut file = FileAccess::Public.create_file(path)?;
         file.write_all(before)?;
         file.write_all(&new)?;
         file.write_all(rest.get(changed..).unwrap_or_default())?;

@@ -2,12 +2,12 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 
-use baton_api::exit::{Exit, Outcome};
-use baton_api::view::{PastRollout, Status};
+use baton_api::exit::{CommandResult, Exit};
+use baton_api::view::{MeshStatus, PastRolloutView};
 use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_mesh::trust::credential::{Rights, Scope};
-use baton_source::member::may_build;
+use baton_source::monorepo::may_build;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ pub struct Deployment<'a> {
 }
 
 /// Runs the typed deployment on a server, after the upload of its files if it names any.
-pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -> Outcome {
+pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -> CommandResult {
     let Deployment { input, group, service, version, is_real } = deployment;
     let Input::Files(files) = input else {
         let server = laptop.enter()?;
@@ -42,17 +42,19 @@ pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -
         }
         return Ok(exit);
     };
-    let source = files.for_upload(&shared.caller(), version).await?;
+    let source = files.for_upload(&shared.context(), version).await?;
     let (mut server, builds) = (laptop.enter()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
     // The command itself says what is wrong with the daemon or with the group.
     if (builds || checkout.is_some())
-        && let Ok(status) = server.ask::<Status>("status", ssh::Input::Nothing)
+        && let Ok(status) = server.ask::<MeshStatus>("status", ssh::Input::Nothing)
         && let Ok(group) = group.clone().among_for(&status.groups, service.as_ref())
     {
         if let Some(checkout) = checkout
-            && let Ok(past) = server
-                .ask::<Vec<PastRollout>>(&format!("rollout list -g {group}"), ssh::Input::Nothing)
+            && let Ok(past) = server.ask::<Vec<PastRolloutView>>(
+                &format!("rollout list -g {group}"),
+                ssh::Input::Nothing,
+            )
         {
             lost_commit::warn(checkout, &past);
         }
@@ -77,12 +79,12 @@ pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -
     if is_real && status.success() {
         ask_from_outside(&server, &group, service.as_ref()).await;
     }
-    Ok(Exit::of(status))
+    Ok(Exit::from_status(status))
 }
 
 /// Warns if users do not get the site. The deployment is done all the same.
 async fn ask_from_outside(server: &Remote, group: &GroupOption, service: Option<&ServiceName>) {
-    let Ok(status) = server.ask::<Status>("status", ssh::Input::Nothing) else { return };
+    let Ok(status) = server.ask::<MeshStatus>("status", ssh::Input::Nothing) else { return };
     let Ok(group) = group.clone().among_for(&status.groups, service) else { return };
     let Some(page) = outside::address_in(&status, &group) else { return };
     match outside::ask(group.as_str(), &page).await {
@@ -108,7 +110,7 @@ fn cancel(server: &Remote, upload: ChunkHash) {
 }
 
 /// Logs in to another server that builds for a group, and can sign. Without such a login, the sources travel through the mesh.
-fn builder_of(laptop: &Laptop, status: &Status, group: &GroupName) -> Option<Remote> {
+fn builder_of(laptop: &Laptop, status: &MeshStatus, group: &GroupName) -> Option<Remote> {
     let (settings, here) = (&status.group(group)?.settings, status.node.as_ref()?);
     if let Some(builder) = &settings.builder {
         return (builder != here).then(|| Remote::open(laptop.login_of(builder)).ok()).flatten();

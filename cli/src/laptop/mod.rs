@@ -11,8 +11,8 @@ pub mod transfer;
 
 use std::path::PathBuf;
 
-use baton_api::exit::Failed;
-use baton_api::fix::{Reader, Route};
+use baton_api::exit::CommandError;
+use baton_api::fix::{ShellContext, SshRoute};
 use baton_base::collect::CollectTree as _;
 use projects::Project;
 
@@ -36,7 +36,7 @@ pub struct Laptop {
 
 impl Laptop {
     /// Returns the servers of the options, or else those of the present directory. Returns `None` if this machine is meant.
-    pub fn find(shared: &Shared) -> Result<Option<Self>, Failed> {
+    pub fn find(shared: &Shared) -> Result<Option<Self>, CommandError> {
         let named = Vec::from_iter(shared.named_servers());
         if named.is_empty() {
             let found =
@@ -44,7 +44,7 @@ impl Laptop {
             if let Some(name) =
                 shared.mesh.as_ref().filter(|_| found.is_none() && !relay::is_relayed())
             {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
                 )));
             }
@@ -60,7 +60,7 @@ impl Laptop {
         let found = projects::find(shared.mesh.as_ref())?
             .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
         if let Some(name) = shared.mesh.as_ref().filter(|_| found.is_none()) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "--ssh names a server that is not known to be in the mesh {name}. Leave out either --ssh or --mesh"
             )));
         }
@@ -84,13 +84,15 @@ impl Laptop {
     }
 
     /// Logs in to the first server that answers and whose daemon runs. If none runs, the first one with a login can say why.
-    pub fn enter(&self) -> Result<Remote, Failed> {
+    pub fn enter(&self) -> Result<Remote, CommandError> {
         let (mut stopped, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
             match Remote::open(login.clone()) {
                 Ok(server) if server.is_stopped => {
-                    failures
-                        .push(Failed::error(format!("{}: baton does not run there", server.host)));
+                    failures.push(CommandError::error(format!(
+                        "{}: baton does not run there",
+                        server.host
+                    )));
                     stopped.get_or_insert(server);
                 }
                 Ok(server) => {
@@ -118,14 +120,14 @@ impl Laptop {
             .then_some("To work through another server of the mesh: baton connect USER@SERVER");
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain(other));
         let exit = failures.first().map_or(baton_api::exit::Exit::Error, |it| it.exit);
-        stopped.ok_or_else(|| Failed { message: lines.join("\n"), exit })
+        stopped.ok_or_else(|| CommandError { message: lines.join("\n"), exit })
     }
 
     /// Logs in to the server of a command that is about one machine. It must not move on to the next one.
-    pub fn enter_named(&self) -> Result<Remote, Failed> {
+    pub fn enter_named(&self) -> Result<Remote, CommandError> {
         match self.project.entries.as_slice() {
             [only] if self.is_named => Remote::open(only.clone()),
-            all => Err(Failed::refused(format!(
+            all => Err(CommandError::refused(format!(
                 "this command is about one server. Name it, such as: {}",
                 Vec::from_iter(all.iter().map(|it| format!("baton --ssh {} …", it.host)))
                     .join(" or ")
@@ -134,7 +136,7 @@ impl Laptop {
     }
 
     /// Returns how a person at this machine reaches the mesh and its servers.
-    pub fn reader(&self, shared: &Shared) -> Reader {
+    pub fn reader(&self, shared: &Shared) -> ShellContext {
         let mesh = Vec::from_iter(
             shared.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
         );
@@ -146,13 +148,13 @@ impl Laptop {
         let routes = logins.take(ROUTES_MAX).map(|(name, login)| {
             (
                 name.to_owned(),
-                Route {
+                SshRoute {
                     options: through(&login.host),
                     ssh: [login.options(), vec![login.destination.clone()]].concat(),
                 },
             )
         });
-        Reader {
+        ShellContext {
             servers: routes.collect_map(),
             options: if self.is_named {
                 through(&self.project.hosts().join(","))
@@ -164,7 +166,7 @@ impl Laptop {
     }
 
     /// Changes what the project knows of its servers, if these are a project's.
-    pub fn note(&self, edit: impl FnOnce(&mut Project)) -> Result<(), Failed> {
+    pub fn note(&self, edit: impl FnOnce(&mut Project)) -> Result<(), CommandError> {
         let Some(directory) = &self.directory else { return Ok(()) };
         projects::change((directory, self.project.name.as_ref()), edit).map(drop)
     }
@@ -190,11 +192,11 @@ impl Laptop {
 }
 
 /// Says which mesh a command works on, if its project has several.
-fn name_mesh(shared: &Shared, chosen: Option<&Project>) -> Result<(), Failed> {
+fn name_mesh(shared: &Shared, chosen: Option<&Project>) -> Result<(), CommandError> {
     let Some(last) = projects::meshes()?.pop() else { return Ok(()) };
     match (chosen.map(|it| &it.name), &shared.mesh) {
         (None, _) => {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "name a mesh of this project, such as: baton --mesh {last} …"
             )));
         }

@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::http_client;
-use baton_api::view::{SiteView, Status};
+use baton_api::problems::{Problem, ProblemKind};
+use baton_api::view::{MeshStatus, SiteView};
 use baton_base::id::GroupName;
 use baton_rollout::agent::address_choice::is_private;
 use baton_rollout::agent::visit::VisitResponse;
-use baton_service::visit::Visitor;
+use baton_service::visit::VisitClient;
 use baton_spec::http_probe::HttpProbeOptions;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ const FOR_ERROR: &str =
 pub enum Outcome {
     Answered,
     /// Users would get no page.
-    Broken(Finding),
+    Broken(Problem),
     /// This machine cannot tell.
     Unknown(String),
 }
@@ -54,7 +54,7 @@ pub fn address_of(views: &[SiteView]) -> Option<Url> {
 }
 
 /// Returns the public address of a group. A first release has had no regular visit yet.
-pub fn address_in(status: &Status, name: &GroupName) -> Option<Url> {
+pub fn address_in(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
         _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
         Some(site) if site.is_off || !site.views.is_empty() => address_of(&site.views),
@@ -70,10 +70,10 @@ pub fn address_in(status: &Status, name: &GroupName) -> Option<Url> {
 pub async fn ask(group: &str, page: &Url) -> Outcome {
     let broken = |what: &str, fix: &str| {
         Outcome::Broken(
-            FindingKind::Site
-                .of_group(group, format!("from this machine, {page} {what}"))
-                .about("outside")
-                .fix(Fix::manual(fix)),
+            ProblemKind::Site
+                .for_group(group, format!("from this machine, {page} {what}"))
+                .with_topic("outside")
+                .with_fix(Fix::manual(fix)),
         )
     };
     let unknown = |why: String| {
@@ -85,7 +85,7 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
             .connect_timeout(CONNECTED_WITHIN)
             .timeout(ANSWERED_WITHIN)
             .build()
-            .map_err(http_client::reason)
+            .map_err(http_client::describe_error)
     });
     let (client, mut url) = match client {
         Ok(client) => (client, page.clone()),
@@ -116,7 +116,7 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
                 return match timeout(CONNECTED_WITHIN, TcpStream::connect(&*found)).await {
                     // This machine may lack the certificate of a private authority.
                     Ok(Ok(_)) if error.is_connect() && !error.is_timeout() => {
-                        match http_client::reason(error) {
+                        match http_client::describe_error(error) {
                             why if REFUSED_BY_ALL.iter().any(|words| why.contains(words)) => {
                                 broken(
                                     &format!("has a certificate that browsers refuse: {why}"),
@@ -169,6 +169,12 @@ async fn ask_unverified(page: &Url) -> Option<VisitResponse> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();
     let question = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
-    let visitor = Visitor { authority, question, site: None, user: None, within: ANSWERED_WITHIN };
+    let visitor = VisitClient {
+        authority,
+        options: question,
+        site: None,
+        user: None,
+        timeout: ANSWERED_WITHIN,
+    };
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
 }

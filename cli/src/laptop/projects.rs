@@ -7,10 +7,10 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
-use baton_files::access::Access;
-use baton_files::{file, saved};
+use baton_files::access::FileAccess;
+use baton_files::{file, text_file};
 use serde::{Deserialize, Serialize};
 
 use crate::ssh::login::Login;
@@ -122,16 +122,16 @@ pub fn path() -> Option<PathBuf> {
     )
 }
 
-fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, Failed> {
+fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, CommandError> {
     // A service may run baton with a home that it cannot enter.
     if !path.exists() {
         return Ok(BTreeMap::new());
     }
-    let projects = saved::read(path, FILE_BYTES_MAX)
+    let projects = text_file::read(path, FILE_BYTES_MAX)
         .map_err(|it| it.to_string())
         .and_then(|text| toml::from_str(&text).map_err(|it| it.to_string()));
     projects.map_err(|why| {
-        Failed::refused(format!(
+        CommandError::refused(format!(
             "{}: {}\nCorrect this file, or delete it and run baton connect",
             path.display(),
             why.trim()
@@ -139,18 +139,18 @@ fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, Failed> {
     })
 }
 
-pub fn present_directory() -> Result<PathBuf, Failed> {
+pub fn present_directory() -> Result<PathBuf, CommandError> {
     std::env::current_dir()
-        .map_err(|error| Failed::error(format!("the current directory: {error}")))
+        .map_err(|error| CommandError::error(format!("the current directory: {error}")))
 }
 
 /// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.
-pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, Failed> {
+pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, CommandError> {
     present_directory().map_or(Ok(None), |present| find_for(&present, mesh))
 }
 
 /// Returns all directories with their servers.
-pub fn all() -> Result<BTreeMap<PathBuf, Project>, Failed> {
+pub fn all() -> Result<BTreeMap<PathBuf, Project>, CommandError> {
     path().map_or(Ok(BTreeMap::new()), |path| read(&path))
 }
 
@@ -158,7 +158,7 @@ pub fn all() -> Result<BTreeMap<PathBuf, Project>, Failed> {
 pub fn find_for(
     directory: &Path,
     mesh: Option<&MeshName>,
-) -> Result<Option<(PathBuf, Project)>, Failed> {
+) -> Result<Option<(PathBuf, Project)>, CommandError> {
     let mut projects = all()?;
     Ok(directory.ancestors().find_map(|it| {
         let (directory, mut project) = projects.remove_entry(it)?;
@@ -167,7 +167,7 @@ pub fn find_for(
 }
 
 /// Returns the names of the meshes of the present project, if it has several.
-pub fn meshes() -> Result<Vec<MeshName>, Failed> {
+pub fn meshes() -> Result<Vec<MeshName>, CommandError> {
     let (Some(path), Ok(present)) = (path(), present_directory()) else { return Ok(Vec::new()) };
     let projects = read(&path)?;
     let nearest = present.ancestors().find_map(|it| projects.get(it));
@@ -178,14 +178,17 @@ pub fn meshes() -> Result<Vec<MeshName>, Failed> {
 pub fn change(
     (directory, mesh): (&Path, Option<&MeshName>),
     edit: impl FnOnce(&mut Project),
-) -> Result<Project, Failed> {
+) -> Result<Project, CommandError> {
     let path = path().ok_or_else(|| {
-        Failed::refused("HOME is not set, so no server can be remembered: use --ssh")
+        CommandError::refused("HOME is not set, so no server can be remembered: use --ssh")
     })?;
-    let failed = |error: std::io::Error| Failed::error(format!("{}: {error}", path.display()));
+    let failed =
+        |error: std::io::Error| CommandError::error(format!("{}: {error}", path.display()));
     let parent = path.parent().ok_or(ErrorKind::NotFound.into()).map_err(failed)?;
-    let lock =
-        Access::Private.directory(parent).and_then(|()| File::open(parent)).map_err(failed)?;
+    let lock = FileAccess::Private
+        .ensure_directory(parent)
+        .and_then(|()| File::open(parent))
+        .map_err(failed)?;
     lock.lock().map_err(failed)?;
     let mut projects = read(&path)?;
     let mut project = projects
@@ -201,7 +204,8 @@ pub fn change(
         (!project.entries.is_empty() || !project.others.is_empty())
             .then(|| (directory.to_owned(), project)),
     );
-    file::replace(&path, &toml::to_string(&projects).map_err(Failed::error)?).map_err(failed)?;
+    file::replace(&path, &toml::to_string(&projects).map_err(CommandError::error)?)
+        .map_err(failed)?;
     Ok(changed)
 }
 

@@ -8,8 +8,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
 use std::sync::OnceLock;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::fix::Reader;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::fix::ShellContext;
 use baton_base::id::{ChunkHash, ServiceName};
 use baton_source::definition::service_of;
 use baton_source::git::Repository;
@@ -25,13 +25,13 @@ const RELAYED: &str = "BATON_RELAYED";
 /// Variable with the service that a relayed command is about, by which the server finds the group.
 const SERVICE: &str = "BATON_RELAYED_SERVICE";
 
-/// Variable with the [`Reader`] of a relayed command, as JSON.
+/// Variable with the [`ShellContext`] of a relayed command, as JSON.
 const READER: &str = "BATON_RELAYED_READER";
 
-static OWN_READER: OnceLock<Reader> = OnceLock::new();
+static OWN_READER: OnceLock<ShellContext> = OnceLock::new();
 
 /// Returns the place of the person who has typed this command.
-pub fn reader() -> &'static Reader {
+pub fn reader() -> &'static ShellContext {
     OWN_READER.get_or_init(|| {
         std::env::var(READER)
             .ok()
@@ -41,7 +41,7 @@ pub fn reader() -> &'static Reader {
 }
 
 /// Says that the person is at this laptop.
-pub fn set_reader(reader: Reader) {
+pub fn set_reader(reader: ShellContext) {
     OWN_READER.get_or_init(|| reader);
 }
 
@@ -77,7 +77,7 @@ impl Relay {
     }
 
     /// Returns the command that a person has typed.
-    pub fn typed() -> Result<Self, Failed> {
+    pub fn typed() -> Result<Self, CommandError> {
         let words = typed_words()?;
         // `sudo` would write the password into the server's log before baton there could refuse it.
         if let Some(repository) = words
@@ -86,7 +86,7 @@ impl Relay {
             .filter_map(|it| Repository::parse(it))
             .find(Repository::has_password)
         {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "the address of {repository} has a password, which other users and the log of the server would see. Use \
                  --github-token-file, or an ssh key of that server"
             )));
@@ -95,7 +95,7 @@ impl Relay {
     }
 
     /// Returns that command for the files of an upload. This machine has fetched them, so the server needs no credentials.
-    pub fn typed_for(upload: ChunkHash) -> Result<Self, Failed> {
+    pub fn typed_for(upload: ChunkHash) -> Result<Self, CommandError> {
         let words = typed_words()?.into_iter().map(|it| Repository::without_credentials(&it));
         Ok(Self { upload: Some(upload), ..Self::new(words) })
     }
@@ -140,7 +140,7 @@ impl Relay {
     }
 
     /// Runs the command with the output of this process, and returns how it has ended.
-    pub async fn status(self, server: &Remote) -> Result<ExitStatus, Failed> {
+    pub async fn status(self, server: &Remote) -> Result<ExitStatus, CommandError> {
         let (script, is_typed) = (format!("exec {}", self.line()), io::stdin().is_terminal());
         let at_terminal = is_typed && io::stdout().is_terminal() && io::stderr().is_terminal();
         let text;
@@ -149,7 +149,7 @@ impl Relay {
             Feed::Own if at_terminal => None,
             Feed::Secret if is_typed => None,
             Feed::Own | Feed::Secret => Some(Input::File(
-                io::stdin().as_fd().try_clone_to_owned().map_err(Failed::error)?.into(),
+                io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?.into(),
             )),
             Feed::Nothing => Some(Input::Nothing),
             Feed::File(file) => Some(Input::File(file)),
@@ -166,8 +166,8 @@ impl Relay {
     }
 
     /// Like [`Self::status`], for a command whose exit codes are those of baton.
-    pub async fn run(self, server: &Remote) -> Outcome {
-        self.status(server).await.map(Exit::of)
+    pub async fn run(self, server: &Remote) -> CommandResult {
+        self.status(server).await.map(Exit::from_status)
     }
 }
 
@@ -175,7 +175,7 @@ impl Relay {
 const SIGNAL_LAG: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Passes on the output of a command on a server, and waits for its end. A signal ends `ssh`, and the end of the connection then ends the command.
-pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed> {
+pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, CommandError> {
     let (mut signals, ssh) = (Signals::catch()?, Pid::from_child(&running));
     let status = tokio::select! {
         biased;
@@ -183,7 +183,7 @@ pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed>
             let _ = kill_process(ssh, Signal::TERM);
             return Ok(ExitStatus::from_raw(signal.as_raw()));
         }
-        ended = tokio::task::spawn_blocking(move || pass_on(running, &mut io::stdout(), &mut io::stderr())) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
+        ended = tokio::task::spawn_blocking(move || pass_on(running, &mut io::stdout(), &mut io::stderr())) => ended.map_err(CommandError::error)?.map_err(CommandError::error)?,
     };
     // Ctrl-C reaches `ssh`, too, which may end before the signal is noticed here.
     if status.code() == Some(crate::ssh::NO_CONNECTION)
@@ -194,9 +194,11 @@ pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed>
     server.check_connection(status).map(|()| status)
 }
 
-fn typed_words() -> Result<Vec<String>, Failed> {
+fn typed_words() -> Result<Vec<String>, CommandError> {
     let words: Result<Vec<_>, _> = std::env::args_os().skip(1).map(|it| it.into_string()).collect();
-    words.map(without_ssh).map_err(|word| Failed::refused(format!("{word:?} is not text in UTF-8")))
+    words
+        .map(without_ssh)
+        .map_err(|word| CommandError::refused(format!("{word:?} is not text in UTF-8")))
 }
 
 /// Removes the options that name the server. An older baton there would not know them.

@@ -8,9 +8,9 @@ pub mod wait;
 
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::client::Client;
-use baton_api::exit::{Exit, Failed};
+use baton_api::client::ApiClient;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
@@ -51,18 +51,23 @@ impl Work {
 
 /// Requests maintenance of a server, by default of the one whose daemon is asked.
 pub async fn request(
-    client: &Client,
+    client: &ApiClient,
     node: Option<NodeName>,
     work: Work,
-) -> Result<MaintenanceId, Failed> {
+) -> Result<MaintenanceId, CommandError> {
     let reboots = matches!(work, Work::Reboot);
     let kind = if matches!(work, Work::Upgrade(_)) {
         MaintenanceKind::Upgrade
     } else {
         MaintenanceKind::Work
     };
-    let request =
-        MaintenanceRequest { node, work: work.text(), kind: Some(kind), reboots, person: person() };
+    let request = MaintenanceRequest {
+        node,
+        work: work.text(),
+        kind: Some(kind),
+        reboots,
+        person: user_name(),
+    };
     let answer = client.maintain(&request).await;
     if answer.as_ref().is_err_and(|failed| {
         failed.exit == Exit::Refused && failed.message == CapError::SingleServer.to_string()
@@ -71,13 +76,13 @@ pub async fn request(
         && let Some(group) = sole_group(client, &server).await?
     {
         // The stored words advise a second port, which helps only a rollout.
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: baton group set {group} --allow-downtime"
         )));
     }
     let accepted = answer.map_err(|failed| match failed.exit {
         // The log may take the request later, when nobody waits for it any more.
-        Exit::NoQuorum => Failed {
+        Exit::NoQuorum => CommandError {
             message: format!(
                 "{}; the request may still come through later: then baton status shows it, and baton return withdraws it",
                 failed.message
@@ -86,11 +91,11 @@ pub async fn request(
         },
         _ => failed,
     })?;
-    accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+    accepted.maintenance.ok_or_else(|| CommandError::error("the daemon names no maintenance"))
 }
 
 /// Returns a group whose only server this is, and that allows no downtime. Such a server gets no permit for maintenance.
-pub async fn sole_group(client: &Client, server: &str) -> Result<Option<String>, Failed> {
+pub async fn sole_group(client: &ApiClient, server: &str) -> Result<Option<String>, CommandError> {
     let (nodes, mut groups) = (client.nodes().await?, client.status().await?.groups);
     groups.retain(|group| {
         nodes.iter().any(|node| node.name == server && node.groups.contains(&group.name))
@@ -102,7 +107,7 @@ pub async fn sole_group(client: &Client, server: &str) -> Result<Option<String>,
 }
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
-pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
+pub async fn check_services(client: &ApiClient, server: &str) -> Result<(), CommandError> {
     let until = Instant::now() + REPORTED_WITHIN;
     loop {
         match check_last_report(client, server).await {
@@ -112,7 +117,7 @@ pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed>
     }
 }
 
-async fn check_last_report(client: &Client, server: &str) -> Result<(), Failed> {
+async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), CommandError> {
     let status = client.status().await?;
     let ill = status
         .groups
@@ -129,17 +134,17 @@ async fn check_last_report(client: &Client, server: &str) -> Result<(), Failed> 
          repair them",
         ill.join("; ")
     );
-    Err(Failed { message, exit: Exit::Paused })
+    Err(CommandError { message, exit: Exit::Paused })
 }
 
 /// Reports the state of the work on a server.
 pub async fn report(
-    client: &Client,
+    client: &ApiClient,
     node: Option<NodeName>,
     maintenance: Option<MaintenanceId>,
     state: WorkState,
-) -> Result<MaintenanceId, Failed> {
-    let report = WorkReport { node, maintenance, state, person: person() };
+) -> Result<MaintenanceId, CommandError> {
+    let report = WorkReport { node, maintenance, state, person: user_name() };
     let accepted = client.report_work(&report).await?;
-    accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+    accepted.maintenance.ok_or_else(|| CommandError::error("the daemon names no maintenance"))
 }

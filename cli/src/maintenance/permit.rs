@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -30,7 +30,7 @@ pub async fn take_permit(
     server: &str,
     work: Work,
     timeout: Duration,
-) -> Result<MaintenanceId, Failed> {
+) -> Result<MaintenanceId, CommandError> {
     let not_done =
         if matches!(work, Work::Reboot) { "there is no reboot" } else { "the command was not run" };
     let id = request(&shared.client(), None, work).await?;
@@ -44,7 +44,7 @@ pub async fn resume_or_take_permit(
     server: &str,
     work: Work,
     timeout: Duration,
-) -> Result<MaintenanceId, Failed> {
+) -> Result<MaintenanceId, CommandError> {
     let is_same = |open: &MaintenanceView| {
         open.node == server
             && work.text() == open.work
@@ -66,25 +66,25 @@ pub async fn await_permit(
     (server, id): (&str, MaintenanceId),
     not_done: &str,
     timeout: Duration,
-) -> Result<MaintenanceId, Failed> {
+) -> Result<MaintenanceId, CommandError> {
     match wait(shared, signals, id, Goal::Out, timeout).await {
         Ok(End::Reached) => Ok(id),
         Ok(End::Returned) => {
             let text = format!("somebody has returned {server}; {not_done}");
-            Err(Failed::error(text))
+            Err(CommandError::error(text))
         }
         Ok(End::Interrupted(obstacle)) => {
             report_surely(shared, id, WorkState::Returned, server).await?;
             let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
             let message = format!("{not_done}, and the request is withdrawn{obstacle}");
-            Err(Failed { message, exit: Exit::TimedOut })
+            Err(CommandError { message, exit: Exit::TimedOut })
         }
         Err(failed) => {
             let message = format!(
                 "{}; {not_done}, and the request stands; to withdraw it: baton return {server}",
                 failed.message
             );
-            Err(Failed { message, ..failed })
+            Err(CommandError { message, ..failed })
         }
     }
 }
@@ -95,7 +95,7 @@ pub async fn finish(
     signals: &mut Signals,
     id: MaintenanceId,
     server: &str,
-) -> Result<ExitCode, Failed> {
+) -> Result<ExitCode, CommandError> {
     report_surely(shared, id, WorkState::Succeeded, server).await?;
     match wait(shared, signals, id, Goal::Over, READY_WITHIN).await? {
         End::Reached | End::Returned => {
@@ -109,7 +109,7 @@ pub async fn finish(
                 "{SUCCEEDED} {server} is not back{obstacle}. Its permit closes once all \
                  services are ready. To leave them to the next rollout: baton return {server}"
             );
-            Err(Failed { message, exit: Exit::Paused })
+            Err(CommandError { message, exit: Exit::Paused })
         }
     }
 }
@@ -120,7 +120,7 @@ pub async fn report_surely(
     id: MaintenanceId,
     state: WorkState,
     server: &str,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let since = Instant::now();
     loop {
         let Err(failed) = report(&shared.client(), None, Some(id), state.clone()).await else {
@@ -135,7 +135,7 @@ pub async fn report_surely(
                 "{}; {server} stays out of service; when the work is over: baton return {server}",
                 failed.message
             );
-            return Err(Failed { message, ..failed });
+            return Err(CommandError { message, ..failed });
         }
         tokio::time::sleep(REPORT_AGAIN_AFTER).await;
     }

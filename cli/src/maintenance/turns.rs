@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use baton_api::exit::Failed;
-use baton_api::view::{by_name, named, span};
+use baton_api::exit::CommandError;
+use baton_api::view::{compare_names, format_duration, list_names};
 use baton_base::id::GroupName;
 use tokio::task::JoinSet;
 
@@ -23,15 +23,17 @@ impl Turns {
     /// Returns all servers of a group. One that is out of service comes first, because it uses up the cap.
     pub async fn of(
         mesh: &Mesh,
-        status: &baton_api::view::Status,
+        status: &baton_api::view::MeshStatus,
         group: &GroupName,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, CommandError> {
         let view = status.group(group).ok_or_else(|| {
-            Failed::refused(format!("there is no group {group}; to list them: baton group list"))
+            CommandError::refused(format!(
+                "there is no group {group}; to list them: baton group list"
+            ))
         })?;
         let nodes = mesh.nodes().await?.into_iter().filter(|node| node.groups.contains(&view.name));
         let mut left = Vec::from_iter(nodes.map(|node| node.name));
-        left.sort_by(|a, b| by_name(a, b));
+        left.sort_by(|a, b| compare_names(a, b));
         left.sort_by_key(|name| !view.unavailable.contains_key(name));
         Ok(Self {
             total: left.len(),
@@ -45,9 +47,9 @@ impl Turns {
         self,
         shared: &Shared,
         mut work: impl FnMut(&str) -> F,
-    ) -> Result<(), Failed>
+    ) -> Result<(), CommandError>
     where
-        F: Future<Output = Result<String, Failed>> + Send + 'static,
+        F: Future<Output = Result<String, CommandError>> + Send + 'static,
     {
         let (mut done, mut left) = (self.total - self.left.len(), self.left.into_iter());
         let (mut running, mut failures, mut room) = (JoinSet::new(), Vec::new(), 1_usize);
@@ -59,12 +61,12 @@ impl Turns {
                 running.spawn(async move { Ok((work.await?, server, began.elapsed())) });
             }
             let Some(ended) = running.join_next().await else { break };
-            match ended.unwrap_or_else(|error| Err(Failed::error(error))) {
+            match ended.unwrap_or_else(|error| Err(CommandError::error(error))) {
                 Ok((words, server, taken)) => {
                     (done, room) = (done + 1, self.at_once);
                     let rest = taken.as_secs() * (self.total - done).div_ceil(room) as u64;
                     let rest = (rest > 0 && failures.is_empty())
-                        .then(|| format!(", about {} left", span(rest)));
+                        .then(|| format!(", about {} left", format_duration(rest)));
                     shared.tell(|| {
                         format!(
                             "{server} {words}: {done} of {}{}",
@@ -79,13 +81,13 @@ impl Turns {
         let Some(exit) = failures.first().map(|failed| failed.exit) else { return Ok(()) };
         let untouched = Some(Vec::from_iter(left))
             .filter(|left| !left.is_empty())
-            .map(|left| format!(", before {}", named(&left)));
+            .map(|left| format!(", before {}", list_names(&left)));
         let causes = Vec::from_iter(failures.into_iter().map(|failed| failed.message)).join("\n");
         let message = format!(
             "stopped at {done} of {}{}. To go on from there, mend this and repeat the command:\n{causes}",
             self.total,
             untouched.unwrap_or_default()
         );
-        Err(Failed { exit, message: printable(&message).into_owned() })
+        Err(CommandError { exit, message: printable(&message).into_owned() })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_base::id::MaintenanceId;
 
@@ -47,7 +47,7 @@ pub async fn wait(
     id: MaintenanceId,
     goal: Goal,
     timeout: Duration,
-) -> Result<End, Failed> {
+) -> Result<End, CommandError> {
     let until = Instant::now() + timeout;
     let (mut seen_at, mut last) = (Instant::now(), None);
     loop {

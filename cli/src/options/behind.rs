@@ -1,6 +1,6 @@
 //! Options `--behind` and `--front-port`.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_rollout::cluster::document::DEFAULT_FRONT_PORT;
 use baton_rollout::cluster::document::values::ConfigValue as _;
@@ -36,13 +36,13 @@ impl BehindOptions {
     pub fn applied_to(
         &self,
         before: Option<&ExternalBalancer>,
-    ) -> Result<Option<ExternalBalancer>, Failed> {
+    ) -> Result<Option<ExternalBalancer>, CommandError> {
         let networks = match before {
             _ if self.behind == [Typed(None)] => return Ok(None),
             _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect_set(),
             Some(before) => before.networks.clone(),
             None if self.front_port.is_some() => {
-                return Err(Failed::refused("--front-port needs --behind"));
+                return Err(CommandError::refused("--front-port needs --behind"));
             }
             None => return Ok(None),
         };

@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
-use baton_api::exit::{Exit, Failed};
-use baton_files::saved;
+use baton_api::exit::{CommandError, Exit};
+use baton_files::text_file;
 use baton_rollout::cluster::document::{DOCUMENT_BYTES_MAX, GroupDocument};
 
 /// Reads a file in TOML, or in JSON as Ansible, Puppet and Chef write it. `-` stands for standard input.
-pub fn read(file: &Path) -> Result<GroupDocument, Failed> {
+pub fn read(file: &Path) -> Result<GroupDocument, CommandError> {
     let (name, text) = match file == Path::new("-") {
-        true => ("the document".to_owned(), saved::read_from(std::io::stdin(), DOCUMENT_BYTES_MAX)),
-        false => (file.display().to_string(), saved::read_toml(file, DOCUMENT_BYTES_MAX)),
+        true => {
+            ("the document".to_owned(), text_file::read_from(std::io::stdin(), DOCUMENT_BYTES_MAX))
+        }
+        false => (file.display().to_string(), text_file::read_toml(file, DOCUMENT_BYTES_MAX)),
     };
     let read = text.map_err(|error| error.to_string()).and_then(|text| {
         match text.trim_start_matches('\u{feff}') {
@@ -25,19 +27,19 @@ pub fn read(file: &Path) -> Result<GroupDocument, Failed> {
             .persist
             .iter()
             .chain(&document.disposable)
-            .any(|path| path.contains(saved::is_foreign))
+            .any(|path| path.contains(text_file::is_escaped_byte))
         {
             true => Err("a path is not in UTF-8".to_owned()),
             false => Ok(document),
         }
     });
-    checked.map_err(|why| Failed::refused(format!("{name}: {why}")))
+    checked.map_err(|why| CommandError::refused(format!("{name}: {why}")))
 }
 
 /// Returns the refusal of a file that may undo the change which has led to this generation.
-pub fn outdated_file(generation: u64) -> Failed {
+pub fn outdated_file(generation: u64) -> CommandError {
     let message = format!(
         "nothing was changed. If the difference above is right, write generation = {generation} into the file, or remove that line"
     );
-    Failed { exit: Exit::Conflict, message }
+    CommandError { exit: Exit::Conflict, message }
 }

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::Failed;
-use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
+use baton_api::exit::CommandError;
+use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
 use baton_base::id::GroupName;
-use baton_files::saved;
+use baton_files::text_file;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::values::ConfigValue as _;
 use baton_rollout::cluster::settings::definition::GroupDomains;
@@ -71,7 +71,7 @@ impl DomainOptions {
         &self,
         before: &GroupDomains,
         merge: Merge,
-    ) -> Result<Option<GroupDomains>, Failed> {
+    ) -> Result<Option<GroupDomains>, CommandError> {
         if !self.are_given() {
             return Ok(None);
         }
@@ -84,7 +84,7 @@ impl DomainOptions {
             }
         }
         if names.is_empty() && self.names_files() {
-            return Err(Failed::refused("a certificate needs a domain: add --domain"));
+            return Err(CommandError::refused("a certificate needs a domain: add --domain"));
         }
         let is_own = if self.files.certificate.is_empty() {
             before.has_own_certificate
@@ -92,7 +92,7 @@ impl DomainOptions {
             self.names_files()
         };
         let domains = GroupDomains { has_own_certificate: is_own && !names.is_empty(), names };
-        domains.check().map_err(Failed::refused)?;
+        domains.check().map_err(CommandError::refused)?;
         Ok(Some(domains))
     }
 
@@ -101,7 +101,7 @@ impl DomainOptions {
     }
 
     /// Reads the files of `--certificate`.
-    pub fn bundle(&self) -> Result<Option<Bundle>, Failed> {
+    pub fn bundle(&self) -> Result<Option<CertificateBundle>, CommandError> {
         if !self.names_files() {
             return Ok(None);
         }
@@ -112,21 +112,23 @@ impl DomainOptions {
                 .ok()
                 .zip(std::env::home_dir())
                 .map(|(rest, home)| home.join(rest));
-            saved::read(in_home.as_ref().unwrap_or(path), FILE_BYTES_MAX)
+            text_file::read(in_home.as_ref().unwrap_or(path), FILE_BYTES_MAX)
                 .map(|it| it + "\n")
                 .map_err(|error| format!("{}: {error}", path.display()))
         };
         let text = self.files.certificate.iter().map(read).collect::<Result<String, _>>();
-        text.and_then(|it| Bundle::of(&it))
+        text.and_then(|it| CertificateBundle::from_pem(&it))
             .map(Some)
-            .map_err(|why| Failed::refused(format!("--certificate: {why}")))
+            .map_err(|why| CommandError::refused(format!("--certificate: {why}")))
     }
 
     /// Refuses `--certificate` where a group's file says otherwise.
-    pub fn check_beside(&self, document: &GroupDocument) -> Result<(), Failed> {
+    pub fn check_beside(&self, document: &GroupDocument) -> Result<(), CommandError> {
         match self.files.certificate.is_empty() || self.names_files() == document.own_certificate {
             true => Ok(()),
-            false => Err(Failed::refused("--certificate does not fit own_certificate in the file")),
+            false => {
+                Err(CommandError::refused("--certificate does not fit own_certificate in the file"))
+            }
         }
     }
 }
@@ -136,14 +138,14 @@ pub async fn certificate_among(
     shared: &Shared,
     group: &GroupName,
     balancers: impl Iterator<Item = &String>,
-) -> Option<Bundle> {
+) -> Option<CertificateBundle> {
     for name in balancers {
         let Ok(server) = preparation::enter(shared, name).await else { continue };
         if let Ok(Some(bundle)) =
-            server.take::<Option<Bundle>>(Step::Certificate(group.clone())).await
+            server.take::<Option<CertificateBundle>>(Step::Certificate(group.clone())).await
         {
             // That server may be compromised, so only what reads as a certificate and its key goes on.
-            return Bundle::of(bundle.text()).ok();
+            return CertificateBundle::from_pem(bundle.text()).ok();
         }
     }
     None

@@ -1,7 +1,7 @@
 //! Option `-g`, which may be left out if only one group can be meant.
 
-use baton_api::client::Client;
-use baton_api::exit::Failed;
+use baton_api::client::ApiClient;
+use baton_api::exit::CommandError;
 use baton_api::view::GroupView;
 use baton_base::id::{GroupName, ServiceName};
 
@@ -17,12 +17,12 @@ pub struct GroupOption {
 
 impl GroupOption {
     /// Returns the group that is named, or else the only one of the key, the mesh or the present project.
-    pub async fn resolve(self, client: &Client) -> Result<GroupName, Failed> {
+    pub async fn resolve(self, client: &ApiClient) -> Result<GroupName, CommandError> {
         self.resolve_for(client, project_service().as_ref()).await
     }
 
     /// Like [`Self::resolve`], for a command that could harm the service of another project: its group must be named.
-    pub async fn resolve_own(self, client: &Client) -> Result<GroupName, Failed> {
+    pub async fn resolve_own(self, client: &ApiClient) -> Result<GroupName, CommandError> {
         let (Some(service), None, None) = (project_service(), &self.group, client.remote()) else {
             return self.resolve(client).await;
         };
@@ -30,7 +30,7 @@ impl GroupOption {
         let name = self.among_for(&groups, Some(&service))?;
         match other_service(&groups, &name, &service) {
             None => Ok(name),
-            Some(other) => Err(Failed::refused(format!(
+            Some(other) => Err(CommandError::refused(format!(
                 "{name} runs {other}, and this project is {service}. {OWN_GROUP}. If you mean {name}, add -g {name}"
             ))),
         }
@@ -39,9 +39,9 @@ impl GroupOption {
     /// Like [`Self::resolve`], for the project of this service.
     pub async fn resolve_for(
         self,
-        client: &Client,
+        client: &ApiClient,
         service: Option<&ServiceName>,
-    ) -> Result<GroupName, Failed> {
+    ) -> Result<GroupName, CommandError> {
         match (&self.group, client.remote()) {
             (Some(group), _) => Ok(group.clone()),
             (None, Some(server)) => baton_deploy::remote::only_group(server),
@@ -50,7 +50,7 @@ impl GroupOption {
     }
 
     /// Like [`Self::resolve`], for these groups.
-    pub fn among(self, groups: &[GroupView]) -> Result<GroupName, Failed> {
+    pub fn among(self, groups: &[GroupView]) -> Result<GroupName, CommandError> {
         self.among_for(groups, project_service().as_ref())
     }
 
@@ -59,7 +59,7 @@ impl GroupOption {
         self,
         groups: &[GroupView],
         service: Option<&ServiceName>,
-    ) -> Result<GroupName, Failed> {
+    ) -> Result<GroupName, CommandError> {
         let groups = Vec::from_iter(
             groups.iter().map(|group| (group.name.as_str(), group.service.as_deref())),
         );
@@ -82,20 +82,24 @@ pub fn other_service<'a>(
 
 /// Chooses among groups with their services. One that has none yet may be meant for any project, such as a new `production` beside
 /// `staging`, so it is never passed over.
-fn choose(groups: &[(&str, Option<&str>)], service: Option<&str>) -> Result<GroupName, Failed> {
+fn choose(
+    groups: &[(&str, Option<&str>)],
+    service: Option<&str>,
+) -> Result<GroupName, CommandError> {
     let fits = |own: Option<&str>| own.zip(service).is_none_or(|(own, service)| own == service);
     let none_fits = !groups.iter().any(|(_, own)| fits(*own));
     let names = Vec::from_iter(
         groups.iter().filter(|(_, own)| none_fits || fits(*own)).map(|(name, _)| *name),
     );
     match names.as_slice() {
-        [only] => only.parse().map_err(Failed::error),
-        [] => Err(Failed::refused(
+        [only] => only.parse().map_err(CommandError::error),
+        [] => Err(CommandError::refused(
             "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
         )),
-        several => {
-            Err(Failed::refused(format!("name one of the groups with -g: {}", several.join(", "))))
-        }
+        several => Err(CommandError::refused(format!(
+            "name one of the groups with -g: {}",
+            several.join(", ")
+        ))),
     }
 }
 

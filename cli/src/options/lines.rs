@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::Failed;
-use baton_files::saved;
+use baton_api::exit::CommandError;
+use baton_files::text_file;
 use baton_rollout::cluster::settings::keys::Secret;
 use baton_rollout::cluster::settings::snippets::{
     ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX,
@@ -24,7 +24,7 @@ impl LinesOption {
     }
 
     /// Reads the files; `None` without the option.
-    pub fn read(&self) -> Result<Option<ConfigSnippets>, Failed> {
+    pub fn read(&self) -> Result<Option<ConfigSnippets>, CommandError> {
         let read = |directory: &Path| {
             let mut lines = ConfigSnippets::default();
             if directory.as_os_str().eq_ignore_ascii_case("none") {
@@ -43,7 +43,7 @@ impl LinesOption {
             .as_deref()
             .map(read)
             .transpose()
-            .map_err(|why| Failed::refused(format!("--lines: {why}")))
+            .map_err(|why| CommandError::refused(format!("--lines: {why}")))
     }
 }
 
@@ -64,9 +64,9 @@ fn add(lines: &mut ConfigSnippets, directory: &Path, prefix: &str) -> Result<(),
                     file.display()
                 ));
             }
-            let text = saved::read(&file, SNIPPETS_BYTES_MAX as u64)
+            let text = text_file::read(&file, SNIPPETS_BYTES_MAX as u64)
                 .map_err(|error| unreadable(&file, error))?;
-            if text.contains(saved::is_foreign) {
+            if text.contains(text_file::is_escaped_byte) {
                 return Err(format!("{} is no text in UTF-8", file.display()));
             }
             lines.0.insert(path, Secret(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::Config;
 
@@ -13,7 +13,7 @@ pub fn load_config(
     shared: &Shared,
     file: Option<PathBuf>,
     flag: impl Fn(&str) -> Option<String>,
-) -> Result<Config, Failed> {
+) -> Result<Config, CommandError> {
     let default = Path::new(DEFAULT_CONFIG);
     let file = file.or_else(|| default.exists().then(|| default.to_owned()));
     // The default data directory must not override that of the config file.
@@ -23,5 +23,6 @@ pub fn load_config(
         "api_socket" => shared.socket.as_ref().map(|socket| socket.display().to_string()),
         key => flag(key),
     };
-    Config::load(file.as_deref(), |key| std::env::var(key).ok(), flag).map_err(Failed::refused)
+    Config::load(file.as_deref(), |key| std::env::var(key).ok(), flag)
+        .map_err(CommandError::refused)
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use baton_api::caller::Caller;
-use baton_api::client::Client;
-use baton_api::exit::Failed;
-use baton_files::paths::{DATA_DIR, SOCKET};
+use baton_api::client::ApiClient;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 use clap::Args;
 
 use crate::laptop::{Laptop, relay};
@@ -43,7 +43,7 @@ pub struct Shared {
     pub laptop: Option<Laptop>,
     /// Client for the server of `--remote`, if the command works through that.
     #[arg(skip)]
-    pub outside: Option<Client>,
+    pub outside: Option<ApiClient>,
 }
 
 /// An empty text stands for this machine.
@@ -64,14 +64,14 @@ impl Shared {
     }
 
     /// Returns a client for the node on which the command works.
-    pub fn client(&self) -> Client {
-        self.outside.clone().unwrap_or_else(|| Client::Local(self.socket_path()))
+    pub fn client(&self) -> ApiClient {
+        self.outside.clone().unwrap_or_else(|| ApiClient::Local(self.socket_path()))
     }
 
     /// Refuses the first of these options that is given, if the command has only a key.
-    pub fn refuse_from_outside(&self, options: &[(&str, bool)]) -> Result<(), Failed> {
+    pub fn refuse_from_outside(&self, options: &[(&str, bool)]) -> Result<(), CommandError> {
         match options.iter().find(|(_, is_given)| *is_given && self.outside.is_some()) {
-            Some((option, _)) => Err(Failed::refused(format!(
+            Some((option, _)) => Err(CommandError::refused(format!(
                 "{option} works only on a server of the mesh, without --remote"
             ))),
             None => Ok(()),
@@ -79,8 +79,8 @@ impl Shared {
     }
 
     /// Returns this command as the code that works for it sees it.
-    pub fn caller(&self) -> Caller {
-        Caller {
+    pub fn context(&self) -> ClientContext {
+        ClientContext {
             client: self.client(),
             data_dir: self.data_dir.clone(),
             socket: self.socket_path(),
@@ -90,12 +90,12 @@ impl Shared {
 
     /// Prints a line about the progress, if a person reads the output.
     pub fn tell(&self, text: impl FnOnce() -> String) {
-        self.caller().tell(text);
+        self.context().print_progress(text);
     }
 
     /// Returns the path of the socket on which the node of this machine answers.
     pub fn socket_path(&self) -> PathBuf {
         let socket = self.socket.clone();
-        socket.unwrap_or_else(|| self.data_dir.join(SOCKET))
+        socket.unwrap_or_else(|| self.data_dir.join(SOCKET_NAME))
     }
 }

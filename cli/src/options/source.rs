@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use baton_files::engine::Engine;
-use baton_source::asset::AssetChoice;
+use baton_files::engine::ContainerEngine;
+use baton_source::asset::AssetOptions;
 use baton_source::checksum::Checksum;
-use baton_source::image::ImageChoice;
+use baton_source::image::ImageOptions;
 
 /// Options that name an asset of a GitHub release.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -30,7 +30,7 @@ pub struct AssetArguments {
     api: Option<String>,
 }
 
-impl From<AssetArguments> for AssetChoice {
+impl From<AssetArguments> for AssetOptions {
     fn from(AssetArguments { asset, sha256, token_file, api }: AssetArguments) -> Self {
         Self { asset, sha256, token_file, api }
     }
@@ -45,10 +45,10 @@ pub struct ImageArguments {
     image: Option<String>,
     /// Engine that has the image, if both have one of this name: docker or podman.
     #[arg(long, requires = "image")]
-    engine: Option<Engine>,
+    engine: Option<ContainerEngine>,
 }
 
-impl From<ImageArguments> for ImageChoice {
+impl From<ImageArguments> for ImageOptions {
     fn from(ImageArguments { image, engine }: ImageArguments) -> Self {
         Self { image, engine }
     }

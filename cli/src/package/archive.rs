@@ -3,7 +3,7 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_node::VERSION;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -38,7 +38,7 @@ pub fn extract(archive: &Path, to: &Path) -> io::Result<String> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         if let Some(version) = version_in(&entry.path()?.to_string_lossy()) {
-            io::copy(&mut entry, &mut Access::Private.file(to)?)?;
+            io::copy(&mut entry, &mut FileAccess::Private.create_file(to)?)?;
             found = Some(version);
         }
     }

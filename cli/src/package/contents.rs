@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
-use baton_files::access::{self, Access};
+use baton_files::access::{self, FileAccess};
 use clap_complete::Shell;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -161,7 +161,7 @@ impl Contents {
 
 fn write(path: &Path, file: &File<'_>) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
-    Access::Public.directory(directory)?;
+    FileAccess::Public.ensure_directory(directory)?;
     let mut new = access::temporary_file(directory, ".baton-")?;
     new.write_all(&file.bytes)?;
     new.as_file().set_permissions(Permissions::from_mode(file.mode))?;

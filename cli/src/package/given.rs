@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-use baton_api::exit::Failed;
-use baton_files::access::{self, Access};
+use baton_api::exit::CommandError;
+use baton_files::access::{self, FileAccess};
 use baton_host::kernel::CAN_SERVE;
 use baton_node::VERSION;
 use flate2::Compression;
@@ -46,15 +46,16 @@ pub struct Package {
 
 impl Package {
     /// Returns the running program.
-    pub fn running() -> Result<Self, Failed> {
+    pub fn running() -> Result<Self, CommandError> {
         let package = Program::running().and_then(|it| Self::of_program(it, VERSION));
-        package.map_err(|error| Failed::error(format!("this binary cannot be copied: {error}")))
+        package
+            .map_err(|error| CommandError::error(format!("this binary cannot be copied: {error}")))
     }
 
     /// Reads a `.deb`, an `.rpm`, a `.tar.gz` or a program, whatever its name is.
-    pub fn read(path: &Path) -> Result<Self, Failed> {
+    pub fn read(path: &Path) -> Result<Self, CommandError> {
         Self::recognize(path)
-            .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))
+            .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))
     }
 
     fn recognize(path: &Path) -> io::Result<Self> {
@@ -116,15 +117,15 @@ impl Package {
     }
 
     /// Opens the input for the scripts of its [`Kind`].
-    pub fn open(&self) -> Result<File, Failed> {
+    pub fn open(&self) -> Result<File, CommandError> {
         let mut uncompressed = self.uncompressed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(program) = uncompressed.as_ref() {
             gzip(program, Compression::fast())
-                .and_then(|bytes| Access::Private.write(&self.sent, bytes))
-                .map_err(Failed::error)?;
+                .and_then(|bytes| FileAccess::Private.write(&self.sent, bytes))
+                .map_err(CommandError::error)?;
             *uncompressed = None;
         }
-        self.sent.reopen().map_err(Failed::error)
+        self.sent.reopen().map_err(CommandError::error)
     }
 
     /// Returns whether a system has this version. Two builds may have the same one.
@@ -203,7 +204,7 @@ pub struct Offer {
 
 impl Offer {
     /// Reads these files, and the packages in these directories. Without any, offers this version of baton.
-    pub fn of(paths: &[PathBuf]) -> Result<Self, Failed> {
+    pub fn of(paths: &[PathBuf]) -> Result<Self, CommandError> {
         let mut packages = Vec::new();
         for path in paths {
             match path.is_dir() {
@@ -219,7 +220,7 @@ impl Offer {
         versions.dedup();
         if versions.len() > 1 {
             let versions = versions.join(" and ");
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "these are packages of {versions}: name those of one version"
             )));
         }
@@ -230,7 +231,7 @@ impl Offer {
     }
 
     /// Returns the package for a server.
-    pub fn choose(&self, host: &str, system: &System) -> Result<&Package, Failed> {
+    pub fn choose(&self, host: &str, system: &System) -> Result<&Package, CommandError> {
         if let Some(package) = self.packages.iter().find(|it| it.misfit(system).is_none()) {
             return Ok(package);
         }
@@ -243,7 +244,7 @@ impl Offer {
             None => {}
         }
         let processor = system.processor;
-        Err(Failed::refused(format!(
+        Err(CommandError::refused(format!(
             "{host}: {}. Get {}, or make it in baton's source with ./package {processor}. Then name it{} together with the files for the other servers",
             reasons.join("; "),
             archive::name(last.map_or(VERSION, |it| without_revision(&it.version)), processor),
@@ -253,9 +254,10 @@ impl Offer {
 }
 
 /// Reads the files of a release in a directory. A machine without dpkg leaves out the `.deb`, as the archive serves Debian, too.
-fn in_directory(directory: &Path) -> Result<Vec<Package>, Failed> {
-    let refused =
-        |why: &dyn std::fmt::Display| Failed::refused(format!("{}: {why}", directory.display()));
+fn in_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
+    let refused = |why: &dyn std::fmt::Display| {
+        CommandError::refused(format!("{}: {why}", directory.display()))
+    };
     let has_dpkg = text_of(Command::new("dpkg-deb").arg("--version")).is_ok();
     let mut packages = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(|error| refused(&error))? {

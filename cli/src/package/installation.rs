@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use baton_api::exit::Failed;
-use baton_files::access::{self, Access};
+use baton_api::exit::CommandError;
+use baton_files::access::{self, FileAccess};
 use baton_files::paths::DATA_DIR;
 use baton_host::daemon;
 use flate2::Compression;
@@ -16,10 +16,10 @@ use crate::options::shared::Shared;
 use crate::ssh::{Ended, Input, run_here};
 
 /// Installs these files with the system's package manager, or without one. That starts or restarts the daemon.
-pub fn install(contents: &Contents, system: &System) -> Result<(), Failed> {
+pub fn install(contents: &Contents, system: &System) -> Result<(), CommandError> {
     let with = |format: Format, kind: Kind| {
         let file = access::temporary_file(std::env::temp_dir(), "baton-")?;
-        Access::Private.write(&file, format.make(contents, Compression::none())?.1)?;
+        FileAccess::Private.write(&file, format.make(contents, Compression::none())?.1)?;
         Ok((kind.install(), Input::File(file.reopen()?)))
     };
     let prepared = match system.manager {
@@ -30,13 +30,13 @@ pub fn install(contents: &Contents, system: &System) -> Result<(), Failed> {
             (format!("set -- {versions}\n{AFTER_INSTALLATION}"), Input::Nothing)
         }),
     };
-    let (script, input) =
-        prepared.map_err(|error| Failed::error(format!("baton cannot be installed: {error}")))?;
-    check_installed(&run_here(&script, input)?).map_err(Failed::error)
+    let (script, input) = prepared
+        .map_err(|error| CommandError::error(format!("baton cannot be installed: {error}")))?;
+    check_installed(&run_here(&script, input)?).map_err(CommandError::error)
 }
 
 /// Installs the running program if this machine is to become a server, and has systemd but no unit for the daemon.
-pub fn install_if_missing(shared: &Shared) -> Result<(), Failed> {
+pub fn install_if_missing(shared: &Shared) -> Result<(), CommandError> {
     let is_server = shared.data_dir == Path::new(DATA_DIR)
         && rustix::process::geteuid().is_root()
         && Path::new("/run/systemd/system").exists();
@@ -45,12 +45,13 @@ pub fn install_if_missing(shared: &Shared) -> Result<(), Failed> {
         .read_link()
         .is_ok_and(|it| it == Path::new("/dev/null"));
     let is_removed = is_masked && !Path::new(INSTALLED).exists();
-    if !is_server || (daemon::is_installed(&shared.caller()) && !is_removed) {
+    if !is_server || (daemon::is_installed(&shared.context()) && !is_removed) {
         return Ok(());
     }
     // Only the parser of the command line can make the manual pages.
     let output = Command::new(RUNNING).arg("install").stdin(Stdio::null()).output();
-    check_installed(&Ended::of(&output.map_err(Failed::error)?)).map_err(Failed::error)?;
+    check_installed(&Ended::of(&output.map_err(CommandError::error)?))
+        .map_err(CommandError::error)?;
     shared.tell(|| format!("installed this binary as {INSTALLED}, with a unit for its daemon"));
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use baton_api::http_client;
-use baton_files::access::{self, Access};
-use baton_files::saved;
+use baton_files::access::{self, FileAccess};
+use baton_files::text_file;
 use baton_node::VERSION;
 use baton_source::checksum::Checksum;
 
@@ -75,8 +75,9 @@ fn download(address: &str, name: &str) -> Result<Package, String> {
     let directory =
         access::temporary_directory(std::env::temp_dir(), "baton-").map_err(|it| it.to_string())?;
     for (name, bytes_max) in [(CHECKSUMS, CHECKSUMS_BYTES_MAX), (name, BYTES_MAX)] {
-        let file =
-            Access::Private.file(directory.path().join(name)).map_err(|it| it.to_string())?;
+        let file = FileAccess::Private
+            .create_file(directory.path().join(name))
+            .map_err(|it| it.to_string())?;
         let url = format!("{address}/download/v{VERSION}/{name}");
         tokio::runtime::Handle::current()
             .block_on(http_client::download(&url, file, bytes_max))
@@ -92,7 +93,7 @@ fn download(address: &str, name: &str) -> Result<Package, String> {
 /// Refuses a file for which the list of checksums beside it has another one.
 pub fn check_if_listed(path: &Path) -> io::Result<()> {
     match listed(path)? {
-        Some(expected) if expected != Checksum::of(path)? => Err(io::Error::other(format!(
+        Some(expected) if expected != Checksum::of_file(path)? => Err(io::Error::other(format!(
             "this file does not have the checksum that {CHECKSUMS} states"
         ))),
         _ => Ok(()),
@@ -105,7 +106,8 @@ fn listed(path: &Path) -> io::Result<Option<Checksum>> {
         return Ok(None);
     }
     let unreadable = |why: String| io::Error::other(format!("{CHECKSUMS}: {why}"));
-    let text = saved::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| unreadable(it.to_string()))?;
+    let text =
+        text_file::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| unreadable(it.to_string()))?;
     let is_meant = |name: &str| {
         Path::new(name.trim().trim_start_matches('*').trim_start_matches("./")).as_os_str()
             == path.file_name().unwrap_or_default()

@@ -1,7 +1,7 @@
 //! Debian package that is installed here, of any version. dpkg keeps no package files, so the package is built again from its
 //! files, as `dpkg-repack` does.
 
-use baton_files::access::{self, Access};
+use baton_files::access::{self, FileAccess};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -34,7 +34,7 @@ pub fn repack(to: &Path) -> Result<(), String> {
 /// Copies the files in `list` from one root directory to another. Skips files that this server was told not to
 /// install, such as manual pages.
 fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
-    Access::Public.directory(to)?;
+    FileAccess::Public.ensure_directory(to)?;
     for path in list.lines() {
         let inside = path.trim_start_matches('/');
         let (source, copy) = (from.join(inside), to.join(inside));
@@ -44,7 +44,7 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
         }
         let Ok(found) = fs::metadata(&source) else { continue };
         if found.is_dir() {
-            Access::Public.directory(&copy)?;
+            FileAccess::Public.ensure_directory(&copy)?;
             fs::set_permissions(&copy, found.permissions())?;
         } else {
             fs::copy(&source, &copy)?;
@@ -54,14 +54,14 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    Access::Public.write(path, content)?;
+    FileAccess::Public.write(path, content)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// Writes the package's description and its maintainer scripts.
 fn copy_control(to: &Path) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
-    Access::Public.new_directory(to).map_err(failed)?;
+    FileAccess::Public.create_new_directory(to).map_err(failed)?;
     let status = text_of(Command::new("dpkg-query").args(["--status", NAME]))?;
     write(&to.join("control"), description(&status).as_bytes(), 0o644).map_err(failed)?;
     let members = text_of(Command::new("dpkg-query").args(["--control-list", NAME]))?;

@@ -1,6 +1,6 @@
 //! Facts about a server that decide which package it gets.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 
 use super::program::{Glibc, Processor};
 use crate::ssh::{Input, Remote, run_here};
@@ -40,13 +40,13 @@ pub struct System {
 }
 
 impl System {
-    pub fn here() -> Result<Self, Failed> {
-        Self::read(&run_here(PROBE, Input::Nothing)?.stdout).map_err(Failed::refused)
+    pub fn here() -> Result<Self, CommandError> {
+        Self::read(&run_here(PROBE, Input::Nothing)?.stdout).map_err(CommandError::refused)
     }
 
-    pub fn of(server: &Remote) -> Result<Self, Failed> {
+    pub fn of(server: &Remote) -> Result<Self, CommandError> {
         Self::read(&server.run(PROBE, Input::Nothing)?.stdout)
-            .map_err(|why| Failed::refused(format!("{}: {why}", server.host)))
+            .map_err(|why| CommandError::refused(format!("{}: {why}", server.host)))
     }
 
     fn read(answer: &str) -> Result<Self, String> {
@@ -59,7 +59,7 @@ impl System {
             Some("rpm") => Manager::Rpm,
             Some(_) => Manager::None,
             None => {
-                let by_hand = baton_host::daemon::BY_HAND;
+                let by_hand = baton_host::daemon::MANUAL_START_HINT;
                 return Err(format!(
                     "this system has no systemd. Copy the binary to it, and run {by_hand}"
                 ));

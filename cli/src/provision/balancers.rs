@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::exit::Failed;
+use baton_api::context::user_name;
+use baton_api::exit::CommandError;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
 use baton_api::view::{CertificateView, GroupView, NodeView};
 use baton_base::collect::CollectTree as _;
@@ -28,7 +28,7 @@ pub async fn finish(
     shared: &Shared,
     group: &GroupName,
     new: &[NodeName],
-) -> Result<Vec<String>, Failed> {
+) -> Result<Vec<String>, CommandError> {
     let mut lines = Vec::new();
     for balancer in new {
         lines.push(format!("{balancer}: {}", set_up(shared, group, balancer).await?));
@@ -40,7 +40,7 @@ pub async fn finish(
             it.groups.iter().any(|it| it == group.as_str()) && !view.watchers.contains(&it.name)
         };
         for server in nodes.iter().filter(lacks_nginx) {
-            set_up(shared, group, &server.name.parse().map_err(Failed::error)?).await?;
+            set_up(shared, group, &server.name.parse().map_err(CommandError::error)?).await?;
             lines.push(format!("{}: nginx is in front of its two slots", server.name));
         }
     }
@@ -61,14 +61,14 @@ pub async fn finish(
     {
         lines.push(format!(
             "{balancer}: {}",
-            set_up(shared, group, &balancer.parse().map_err(Failed::error)?).await?
+            set_up(shared, group, &balancer.parse().map_err(CommandError::error)?).await?
         ));
     }
     if !lines.is_empty() {
         // The first balancer has looked while a challenge could still reach another one that had no site.
         let request = DefinitionRequest {
             domains: Some(view.settings.domains.clone()),
-            person: person(),
+            person: user_name(),
             ..Default::default()
         };
         shared.client().define_group(&group, &request).await?;
@@ -138,10 +138,14 @@ fn in_words(all: &[CertificateView]) -> Vec<String> {
 }
 
 /// Lets the node beside a balancer give the group to it, and returns what that node says.
-async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result<String, Failed> {
+async fn set_up(
+    shared: &Shared,
+    group: &GroupName,
+    server: &NodeName,
+) -> Result<String, CommandError> {
     let (began, mut heard) = (Instant::now(), Instant::now());
     let failed = |why| {
-        Failed::error(format!(
+        CommandError::error(format!(
             "{group} is defined, and its balancer does not have it yet. {server}: {why}"
         ))
     };

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_api::view::MaintenanceState;
 use baton_base::id::GroupName;
 use baton_host::daemon;
-use baton_provision::conversion::{Proposal, Subject, Target};
+use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceConverter};
 use baton_rollout::cluster::maintenance::WorkState;
-use baton_source::definition::spec_in_service;
+use baton_source::definition::current_spec;
 
 use crate::maintenance::Work;
 use crate::maintenance::permit::{report_surely, resume_or_take_permit};
@@ -31,18 +31,18 @@ pub fn work(group: &GroupName) -> String {
 pub async fn here(
     shared: &Shared,
     group: &GroupName,
-    target: Target,
-    seen: &Proposal,
-) -> Result<(), Failed> {
-    let subject = Subject::inspect(group, target).await.map_err(Failed::refused)?;
+    target: ConversionTarget,
+    seen: &ConversionProposal,
+) -> Result<(), CommandError> {
+    let subject = ServiceConverter::inspect(group, target).await.map_err(CommandError::refused)?;
     if subject.proposal(target) != *seen {
-        return Err(Failed::refused("the units have changed since the question"));
+        return Err(CommandError::refused("the units have changed since the question"));
     }
-    let (server, mut signals) = (daemon::admitted(&shared.caller()).await?, Signals::catch()?);
+    let (server, mut signals) =
+        (daemon::await_admission(&shared.context()).await?, Signals::catch()?);
     let policy = super::settings::view_of(shared, group).await?.policy;
-    let deadline = spec_in_service(&shared.data_dir, group)
-        .map(|spec| spec.ready.deadline)
-        .unwrap_or_default();
+    let deadline =
+        current_spec(&shared.data_dir, group).map(|spec| spec.ready.deadline).unwrap_or_default();
     let within = FOLLOWED_WITHIN
         + deadline
         + Duration::from_millis(policy.map_or(0, |policy| policy.min_healthy_ms));
@@ -64,22 +64,27 @@ pub async fn here(
         }
     };
     let mut failure = None;
-    for target in
-        [target, if target == Target::Written { Target::Adopted } else { Target::Written }]
-    {
+    for target in [
+        target,
+        if target == ConversionTarget::Written {
+            ConversionTarget::Adopted
+        } else {
+            ConversionTarget::Written
+        },
+    ] {
         if let Err(reason) = subject.switch(target).await {
             report_surely(shared, id, WorkState::Failed { reason: reason.clone() }, &server)
                 .await?;
-            return Err(Failed::error(format!("{reason}; {server} stays out of service")));
+            return Err(CommandError::error(format!("{reason}; {server} stays out of service")));
         }
-        tokio::task::block_in_place(|| daemon::restart(&shared.caller()))?;
+        tokio::task::block_in_place(|| daemon::restart(&shared.context()))?;
         report_surely(shared, id, WorkState::Succeeded, &server).await?;
         match (wait(shared, &mut signals, id, Goal::Over, within).await?, failure.take()) {
             (End::Reached | End::Returned, None) => {
                 return check_workers(shared, group, &server).await;
             }
             (End::Reached | End::Returned, Some(why)) => {
-                return Err(Failed {
+                return Err(CommandError {
                     exit: Exit::RolledBack,
                     message: format!(
                         "the service runs in its earlier units again, because it did not get ready: {why}"
@@ -96,7 +101,7 @@ pub async fn here(
             }
         }
     }
-    Err(Failed {
+    Err(CommandError {
         exit: Exit::Paused,
         message: format!("{server} is not back in service: {}", failure.unwrap_or_default()),
     })
@@ -110,9 +115,13 @@ async fn is_ready(shared: &Shared, group: &GroupName, server: &str) -> bool {
         .any(|node| node.name == server && (node.ready_in.is_some() || node.condition.is_none()))
 }
 
-async fn check_workers(shared: &Shared, group: &GroupName, server: &str) -> Result<(), Failed> {
+async fn check_workers(
+    shared: &Shared,
+    group: &GroupName,
+    server: &str,
+) -> Result<(), CommandError> {
     match super::settings::view_of(shared, group).await?.worker_failures.remove(server) {
-        Some(why) => Err(Failed {
+        Some(why) => Err(CommandError {
             exit: Exit::Paused,
             message: format!(
                 "the service is converted, but {why}. For the cause: baton logs -g {group}"

@@ -1,7 +1,7 @@
 //! Mesh in which only one server can deploy: the advice of `baton status`, and the offer of a key to a new server.
 
-use baton_api::exit::Failed;
-use baton_api::view::{Deployers, Level, Notice};
+use baton_api::exit::CommandError;
+use baton_api::view::{Deployers, MessageLevel, StatusMessage};
 use baton_mesh::trust::credential::Rights;
 
 use crate::options::shared::Shared;
@@ -18,10 +18,13 @@ fn advice(only: &str, other: &str, login: &str) -> String {
 }
 
 /// Returns the advice for `baton status`. An older daemon does not know the call.
-pub async fn notice(shared: &Shared) -> Option<Notice> {
+pub async fn notice(shared: &Shared) -> Option<StatusMessage> {
     let deployers = shared.client().deployers().await.ok()?;
     let other = deployers.without_key.first()?;
-    Some(Notice { level: Level::Advice, text: advice(deployers.only()?, other, other) })
+    Some(StatusMessage {
+        level: MessageLevel::Advice,
+        text: advice(deployers.sole_deployer()?, other, other),
+    })
 }
 
 /// Asks whether a new machine is to get a key, if only one server has one. Whoever has that key can run code on all servers, so only
@@ -43,7 +46,7 @@ pub async fn ask(
         deployers.unknown.remove(dead);
     }
     let name = crate::ssh::without_user(host);
-    deployers.only().filter(|only| *only != name).is_some_and(|only| {
+    deployers.sole_deployer().filter(|only| *only != name).is_some_and(|only| {
         is_accepted(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
     })
 }
@@ -54,11 +57,11 @@ pub async fn offer(
     mesh: &Mesh,
     new: &[Server],
     is_agreed: bool,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return Ok(()) };
     let candidate = new.iter().find(|it| deployers.without_key.contains(&it.name));
     let Some((only, Server { name, access: Mesh::There(server), .. })) =
-        deployers.only().zip(candidate)
+        deployers.sole_deployer().zip(candidate)
     else {
         return Ok(());
     };

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::{MeshId, MeshName, NodeId};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
@@ -25,22 +25,25 @@ pub struct Keys {
 impl Keys {
     /// Creates the keys. Those without a mesh file are left over from an interrupted attempt. Its recovery key was never shown, and
     /// no mesh depends on them, so this attempt can use them.
-    pub fn create(dir: &Path) -> Result<Self, Failed> {
+    pub fn create(dir: &Path) -> Result<Self, CommandError> {
         let node =
-            NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?.public());
-        let root = keys::load_or_create(dir, KeyFile::Root).map_err(Failed::error)?;
-        let signer = match keys::load_signer(dir, MeshId(root.public())).map_err(Failed::error)? {
-            Some(signer) => signer,
-            None => keys::appoint_signer(dir, &root, "founder".parse().map_err(Failed::error)?)
-                .map_err(Failed::error)?,
-        };
+            NodeId(keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?.public());
+        let root = keys::load_or_create(dir, KeyFile::Root).map_err(CommandError::error)?;
+        let signer =
+            match keys::load_signer(dir, MeshId(root.public())).map_err(CommandError::error)? {
+                Some(signer) => signer,
+                None => {
+                    keys::create_signer(dir, &root, "founder".parse().map_err(CommandError::error)?)
+                        .map_err(CommandError::error)?
+                }
+            };
         Ok(Self { node, root, signer })
     }
 
     /// Writes the mesh file, and starts the daemon. Returns whether it runs.
-    pub async fn found(self, shared: &Shared, name: MeshName) -> Result<bool, Failed> {
+    pub async fn found(self, shared: &Shared, name: MeshName) -> Result<bool, CommandError> {
         let Self { node, root, .. } = self;
-        let secret = keys::random().map_err(Failed::error)?;
+        let secret = keys::random_seed().map_err(CommandError::error)?;
         let mesh = MeshFile {
             mesh: MeshId(root.public()),
             name,
@@ -48,7 +51,7 @@ impl Keys {
             contacts: MeshContacts::default(),
             admitted: true,
         };
-        mesh.store(&shared.data_dir).map_err(Failed::error)?;
+        mesh.store(&shared.data_dir).map_err(CommandError::error)?;
         let founded = Founded {
             mesh: mesh.name.to_string(),
             id: mesh.mesh.to_string(),
@@ -81,11 +84,11 @@ impl Founded {
 }
 
 /// Starts the daemon if its unit is installed, and returns whether it runs.
-pub async fn start(shared: &Shared) -> Result<bool, Failed> {
-    let started = daemon::restart(&shared.caller())?;
+pub async fn start(shared: &Shared) -> Result<bool, CommandError> {
+    let started = daemon::restart(&shared.context())?;
     if started {
         // The next command, such as `baton token`, needs a daemon that answers.
-        daemon::admitted(&shared.caller()).await?;
+        daemon::await_admission(&shared.context()).await?;
     }
     Ok(started)
 }

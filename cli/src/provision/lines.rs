@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_api::health::LocalSetup;
-use baton_api::view::Status;
+use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
-use baton_provision::preparation::lines::shown;
-use baton_provision::preparation::{Blueprint, Role};
+use baton_provision::provisioning::snippets::display_text;
+use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
 use crate::options::shared::Shared;
@@ -25,21 +25,26 @@ const ASKED_MAX: usize = 3;
 pub struct LineSource<'a> {
     pub shared: &'a Shared,
     pub mesh: &'a Mesh,
-    pub status: &'a Status,
+    pub status: &'a MeshStatus,
     pub group: &'a GroupName,
 }
 
 impl LineSource<'_> {
     /// Refuses a person's lines before any server is changed, if the mesh would not store them or no server would read them.
-    pub async fn check(self, blueprint: &Blueprint, lines: &ConfigSnippets) -> Result<(), Failed> {
+    pub async fn check(
+        self,
+        blueprint: &GroupBlueprint,
+        lines: &ConfigSnippets,
+    ) -> Result<(), CommandError> {
         if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-            return Err(Failed::refused(
+            return Err(CommandError::refused(
                 "--lines needs level 6. Once all servers have this version of baton: baton level raise",
             ));
         }
-        let read = blueprint.line_parts(Role { serves: true, has_domains: true, builds: false });
+        let read =
+            blueprint.snippet_targets(GroupRole { serves: true, has_domains: true, builds: false });
         if let Some(part) = lines.targets().difference(&read).next() {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "--lines: no server of {} would read {}",
                 self.group,
                 match part {
@@ -84,7 +89,7 @@ impl LineSource<'_> {
     }
 
     /// Returns the lines that the mesh has, if there are any.
-    pub async fn stored(self) -> Result<Option<ConfigSnippets>, Failed> {
+    pub async fn stored(self) -> Result<Option<ConfigSnippets>, CommandError> {
         let Self { shared, mesh, status, group } = self;
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
             return Ok(None);
@@ -104,7 +109,7 @@ impl LineSource<'_> {
             }
         }
         let lines = found.ok_or_else(|| unreadable(group))?;
-        lines.check().map(|()| Some(lines)).map_err(Failed::refused)
+        lines.check().map(|()| Some(lines)).map_err(CommandError::refused)
     }
 
     /// Returns the lines for new servers that read these `parts`. Those that stand only on other servers are offered, or named in a warning.
@@ -112,7 +117,7 @@ impl LineSource<'_> {
         self,
         parts: &BTreeSet<SnippetTarget>,
         agreement: &Agreement,
-    ) -> Result<Option<ConfigSnippets>, Failed> {
+    ) -> Result<Option<ConfigSnippets>, CommandError> {
         if parts.is_empty() {
             return Ok(None);
         }
@@ -137,11 +142,12 @@ impl LineSource<'_> {
             match taken.inspect_err(|failed| tell_line(&format!("warning: {}", failed.message))) {
                 Ok(Some(all)) => lines = Some(all),
                 _ => {
-                    let places =
-                        paths.iter().filter_map(|path| baton_host::line_files::place(group, path));
+                    let places = paths
+                        .iter()
+                        .filter_map(|path| baton_host::snippet_files::local_path(group, path));
                     tell_line(&format!(
                         "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: baton group set {group} --lines DIRECTORY",
-                        baton_api::text::named(&Vec::from_iter(places))
+                        baton_api::text::list_paths(&Vec::from_iter(places))
                     ));
                 }
             }
@@ -155,16 +161,16 @@ impl LineSource<'_> {
         server: &str,
         paths: &[String],
         mut lines: ConfigSnippets,
-    ) -> Result<Option<ConfigSnippets>, Failed> {
+    ) -> Result<Option<ConfigSnippets>, CommandError> {
         let mut theirs: ConfigSnippets = preparation::enter(self.shared, server)
             .await?
             .take(Step::LinesHere(self.group.clone()))
             .await?;
         theirs.0.retain(|path, _| paths.contains(path));
         lines.0.extend(theirs.0.clone());
-        lines.check().map_err(Failed::refused)?;
+        lines.check().map_err(CommandError::refused)?;
         theirs.0.iter().for_each(|(path, text)| {
-            tell_line(&printable(&format!("{server} has {path}{}", shown(path, &text.0))))
+            tell_line(&printable(&format!("{server} has {path}{}", display_text(path, &text.0))))
         });
         if !is_accepted(&format!(
             "Make these the lines of {}, which each new server gets?",
@@ -181,22 +187,26 @@ impl LineSource<'_> {
     }
 }
 
-fn unreadable(group: &GroupName) -> Failed {
-    Failed::refused(format!(
+fn unreadable(group: &GroupName) -> CommandError {
+    CommandError::refused(format!(
         "{group} has lines of your own for nginx or PHP, which cannot be read from here. Give them again: baton group set {group} --lines DIRECTORY"
     ))
 }
 
-pub async fn store(mesh: &Mesh, group: &GroupName, lines: ConfigSnippets) -> Result<(), Failed> {
+pub async fn store(
+    mesh: &Mesh,
+    group: &GroupName,
+    lines: ConfigSnippets,
+) -> Result<(), CommandError> {
     mesh.take(Step::StoreLines { group: group.clone(), lines, dry_run: false }).await
 }
 
-pub fn is_silent(status: &Status, server: &str) -> bool {
+pub fn is_silent(status: &MeshStatus, server: &str) -> bool {
     status.silent.iter().flatten().any(|silent| silent == server)
 }
 
 /// Returns the present setup of each server that answers, and the last known one of the others.
-pub async fn local_setups(mesh: &Mesh, status: &Status) -> BTreeMap<String, LocalSetup> {
+pub async fn local_setups(mesh: &Mesh, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
     // An older baton knows none.
     let fresh: BTreeMap<_, _> = mesh.take(Step::LocalSetups).await.unwrap_or_default();
     status.local_setups.clone().into_iter().chain(fresh).collect_map()

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_api::document::DocumentView;
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_provision::preparation::model::Model;
-use baton_provision::preparation::{Request, Shown};
+use baton_provision::provisioning::server_template::ServerTemplate;
+use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
@@ -98,7 +98,7 @@ pub struct Server {
 }
 
 /// Logs in to a server of the mesh, unless it is this one.
-pub async fn enter(shared: &Shared, name: &str) -> Result<Mesh, Failed> {
+pub async fn enter(shared: &Shared, name: &str) -> Result<Mesh, CommandError> {
     let remote = match &shared.laptop {
         Some(laptop) => Remote::open(laptop.login_of(name))?,
         None if shared.client().status().await?.node.as_deref() == Some(name) => {
@@ -116,17 +116,19 @@ pub async fn members(
     mesh: &Mesh,
     group: &GroupName,
     names: &[NodeName],
-) -> Result<Vec<Server>, Failed> {
+) -> Result<Vec<Server>, CommandError> {
     let (nodes, mut servers) = (mesh.nodes().await?, Vec::new());
     for name in names.iter().map(NodeName::as_str) {
         let node = nodes.iter().find(|it| it.name == name);
         let node = node.ok_or_else(|| {
-            Failed::refused(format!("there is no server {name}; to list them: baton server list"))
+            CommandError::refused(format!(
+                "there is no server {name}; to list them: baton server list"
+            ))
         })?;
         if node.role == baton_mesh::trust::certificate::MemberRole::Witness {
-            return Err(Failed::refused(format!("{name} is a witness, and runs no service")));
+            return Err(CommandError::refused(format!("{name} is a witness, and runs no service")));
         }
-        let access = enter(shared, name).await.map_err(|failed| Failed {
+        let access = enter(shared, name).await.map_err(|failed| CommandError {
             message: format!(
                 "{}\nWithout ssh, run baton server prepare on each server, and add --prepared here",
                 failed.message
@@ -140,7 +142,11 @@ pub async fn members(
 }
 
 /// Asks a server what a group needs there.
-pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<Model, Failed> {
+pub async fn model(
+    shared: &Shared,
+    group: &GroupName,
+    server: &str,
+) -> Result<ServerTemplate, CommandError> {
     enter(shared, server).await?.take(Step::Describe(group.clone())).await
 }
 
@@ -164,7 +170,7 @@ impl Agreement {
         self.basis = self.can_ask().then(|| (mesh.clone(), group.clone(), generation));
     }
 
-    async fn check_basis(&self) -> Result<(), Failed> {
+    async fn check_basis(&self) -> Result<(), CommandError> {
         let Some((mesh, group, generation)) = &self.basis else { return Ok(()) };
         if mesh.take::<DocumentView>(Step::Document(group.clone())).await?.generation == *generation
         {
@@ -173,7 +179,7 @@ impl Agreement {
         let message = format!(
             "nothing was changed, because someone has changed {group} meanwhile: baton audit"
         );
-        Err(Failed { exit: Exit::Conflict, message })
+        Err(CommandError { exit: Exit::Conflict, message })
     }
 
     /// Returns the state in which a person is asked also if no server changes.
@@ -194,10 +200,10 @@ impl Agreement {
     /// Asks the question of [`prepare`] before `new` machines get baton, and before a `dead` server is removed.
     pub async fn ask_first(
         &mut self,
-        members: Vec<(Server, Request)>,
-        (new, requests): (&Connected, &[Request]),
+        members: Vec<(Server, ProvisionRequest)>,
+        (new, requests): (&Connected, &[ProvisionRequest]),
         dead: Option<&NodeName>,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), CommandError> {
         let mut lines = requests.iter().filter_map(|request| request.lines.as_ref());
         if self.is_given && lines.all(|lines| self.lines.contains(&lines.hash)) {
             return Ok(());
@@ -217,8 +223,8 @@ impl Agreement {
     }
 
     /// Shows what is new in the plans of these servers, and asks unless the person has agreed already.
-    pub fn ask(&mut self, plans: &[(String, Shown)]) -> Result<(), Failed> {
-        let mut alike: Vec<(&Shown, Vec<&str>)> = Vec::new();
+    pub fn ask(&mut self, plans: &[(String, PlanSummary)]) -> Result<(), CommandError> {
+        let mut alike: Vec<(&PlanSummary, Vec<&str>)> = Vec::new();
         for (server, plan) in plans {
             match alike.iter_mut().find(|(it, _)| *it == plan) {
                 Some((_, names)) => names.push(server),
@@ -226,7 +232,7 @@ impl Agreement {
             }
         }
         let is_new = |text: &&String| !self.seen.contains(*text);
-        for (Shown { changes, notes, .. }, names) in alike {
+        for (PlanSummary { changes, notes, .. }, names) in alike {
             let names = names.join(", ");
             let changes = changes
                 .iter()
@@ -247,7 +253,7 @@ impl Agreement {
         let accept = (!hashes.is_subset(&self.lines))
             .then(|| format!(" --accept-lines {}", Vec::from_iter(hashes.clone()).join(",")));
         if let Some(accept) = accept.as_ref().filter(|_| self.is_given) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "no server was prepared, because --yes alone writes no lines from the mesh. If those above are yours, add{accept}"
             )));
         }
@@ -255,7 +261,7 @@ impl Agreement {
             && (self.has_question || plans.iter().any(|(_, plan)| !plan.changes.is_empty()))
         {
             if !is_affirmed("Make these changes?") {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "{}. To agree in a script, add --yes{}",
                     if self.has_question {
                         "nothing was changed"
@@ -273,13 +279,15 @@ impl Agreement {
 }
 
 /// Returns the name of each server with its plan.
-async fn plans(servers: Vec<(Server, Request)>) -> Result<Vec<(String, Shown)>, Failed> {
+async fn plans(
+    servers: Vec<(Server, ProvisionRequest)>,
+) -> Result<Vec<(String, PlanSummary)>, CommandError> {
     let names = Vec::from_iter(servers.iter().map(|(server, _)| server.name.clone()));
     let steps =
         servers.into_iter().map(|(server, request)| (server.access, Step::Plan(Box::new(request))));
     Ok(names
         .into_iter()
-        .zip(on_all::<Shown>(steps.collect(), "Nothing was prepared").await?)
+        .zip(on_all::<PlanSummary>(steps.collect(), "Nothing was prepared").await?)
         .collect())
 }
 
@@ -288,9 +296,9 @@ async fn plans(servers: Vec<(Server, Request)>) -> Result<Vec<(String, Shown)>, 
 pub async fn prepare(
     shared: &Shared,
     servers: Vec<Server>,
-    request: impl Fn(&Server) -> Request,
+    request: impl Fn(&Server) -> ProvisionRequest,
     mut agreement: Agreement,
-) -> Result<bool, Failed> {
+) -> Result<bool, CommandError> {
     let plans =
         plans(servers.iter().map(|server| (server.clone(), request(server))).collect()).await?;
     agreement.ask(&plans)?;
@@ -325,17 +333,17 @@ pub async fn prepare(
 pub async fn on_all<T: DeserializeOwned + Send + 'static>(
     steps: Vec<(Mesh, Step)>,
     advice: &str,
-) -> Result<Vec<T>, Failed> {
+) -> Result<Vec<T>, CommandError> {
     let take = |(access, step): (Mesh, Step)| async {
         tokio::spawn(async move { access.take::<T>(step).await })
             .await
-            .unwrap_or_else(|it| Err(Failed::error(it)))
+            .unwrap_or_else(|it| Err(CommandError::error(it)))
     };
     let ended: Vec<_> = stream::iter(steps).map(take).buffered(SERVERS_AT_ONCE).collect().await;
     let failures = Vec::from_iter(ended.iter().filter_map(|it| it.as_ref().err()));
     if let Some(first) = failures.first() {
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain([advice]));
-        return Err(Failed { message: lines.join("\n"), exit: first.exit });
+        return Err(CommandError { message: lines.join("\n"), exit: first.exit });
     }
     ended.into_iter().collect()
 }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::RestartRequest;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
-use baton_deploy::plan::planned;
+use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
 use baton_rollout::cluster::trusted_proxies::ProxyRestart;
 use tokio::time::sleep;
@@ -31,7 +31,7 @@ pub async fn apply(
     shared: &Shared,
     group: &GroupName,
     has_new_balancer: bool,
-) -> Result<Option<String>, Failed> {
+) -> Result<Option<String>, CommandError> {
     let is_reported = |view: &GroupView| {
         !has_new_balancer || view.version.is_none() || view.front.proxy_restart.is_some()
     };
@@ -54,11 +54,11 @@ pub async fn apply(
         )));
     }
     tell_line(&format!("the servers of {group} restart in turn, so that they trust each balancer"));
-    let request = RestartRequest { node: None, person: person() };
+    let request = RestartRequest { node: None, person: user_name() };
     let rollout = shared.client().restart(&group, &request).await?.rollout;
     // A server reports its settings after its permit has closed.
     let trusts = |view: &GroupView| view.front.proxy_restart.is_none();
-    if wait_silently(&shared.caller(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done
+    if wait_silently(&shared.context(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done
         && trusts(&await_view(shared, group, trusts).await?)
     {
         return Ok(Some(format!("{group} has restarted, and trusts each balancer")));
@@ -66,7 +66,7 @@ pub async fn apply(
     let message = format!(
         "the balancer is set up, and the restart is not done: baton rollout show -g {group}\n{until_then}"
     );
-    Err(Failed { exit: Exit::Paused, message })
+    Err(CommandError { exit: Exit::Paused, message })
 }
 
 /// Returns the group once it meets the condition, or as it is after [`REPORT_TIMEOUT`].
@@ -74,7 +74,7 @@ async fn await_view(
     shared: &Shared,
     group: &GroupName,
     condition: impl Fn(&GroupView) -> bool,
-) -> Result<GroupView, Failed> {
+) -> Result<GroupView, CommandError> {
     let began = Instant::now();
     loop {
         let view = view_of(shared, group).await?;
@@ -86,12 +86,12 @@ async fn await_view(
 }
 
 /// Says why `baton restart` would be refused or blocked.
-async fn obstacle(shared: &Shared, group: &GroupName) -> Result<Option<String>, Failed> {
+async fn obstacle(shared: &Shared, group: &GroupName) -> Result<Option<String>, CommandError> {
     let began = Instant::now();
     loop {
-        let plan = planned(&shared.client(), group, None).await?;
+        let plan = fetch(&shared.client(), group, None).await?;
         let lasting = plan
-            .unfitness()
+            .preflight_failure()
             .or(plan.conflict)
             .or(plan.frozen)
             .or(plan.lost_data.into_iter().next());

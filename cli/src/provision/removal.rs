@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
-use baton_api::view::Status;
+use baton_api::view::MeshStatus;
 use baton_base::id::GroupName;
 use baton_files::paths::DATA_DIR;
-use baton_provision::preparation::undo::{Kept, Staying, undo};
+use baton_provision::provisioning::undo::{GroupLeftovers, RemainingRoles, undo};
 
 use crate::laptop::relay;
 use crate::options::shared::Shared;
@@ -26,10 +26,10 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 pub async fn undo_here(
     shared: &Shared,
     group: &GroupName,
-    wanted: Staying,
-) -> Result<Kept, Failed> {
+    wanted: RemainingRoles,
+) -> Result<GroupLeftovers, CommandError> {
     if !is_system_node(shared) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "only root undoes a preparation, and only for the node in {DATA_DIR}"
         )));
     }
@@ -37,9 +37,9 @@ pub async fn undo_here(
     while shared.data_dir.join("mesh").exists() {
         match roles_here(shared, group).await {
             Ok(roles) => {
-                stays = roles.map(|roles| Staying {
+                stays = roles.map(|roles| RemainingRoles {
                     service: roles.service || wanted.service,
-                    front: roles.front || wanted.front,
+                    frontend: roles.frontend || wanted.frontend,
                     builds: roles.builds || wanted.builds,
                 });
                 break;
@@ -48,16 +48,19 @@ pub async fn undo_here(
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
-    if stays.is_some_and(|stays| stays.service && stays.front) {
-        return Err(Failed::refused(format!(
+    if stays.is_some_and(|stays| stays.service && stays.frontend) {
+        return Err(CommandError::refused(format!(
             "the mesh has {group}. Remove it first: baton group remove {group}"
         )));
     }
-    tokio::task::block_in_place(|| undo(group, stays)).map_err(Failed::error)
+    tokio::task::block_in_place(|| undo(group, stays)).map_err(CommandError::error)
 }
 
 /// Returns the roles that the mesh has for this server; `None` if the group is gone.
-pub async fn roles_here(shared: &Shared, group: &GroupName) -> Result<Option<Staying>, Failed> {
+pub async fn roles_here(
+    shared: &Shared,
+    group: &GroupName,
+) -> Result<Option<RemainingRoles>, CommandError> {
     let (status, nodes) = (shared.client().status().await?, shared.client().nodes().await?);
     let is_settled = |own: &&String| {
         status.leader.is_some()
@@ -65,7 +68,7 @@ pub async fn roles_here(shared: &Shared, group: &GroupName) -> Result<Option<Sta
     };
     let own = status.node.as_ref().filter(is_settled);
     let own = own.ok_or_else(|| {
-        Failed::refused(format!(
+        CommandError::refused(format!(
             "the service of {group} is not known to have stopped here: baton status"
         ))
     })?;
@@ -75,16 +78,16 @@ pub async fn roles_here(shared: &Shared, group: &GroupName) -> Result<Option<Sta
     Ok(status.group(group).map(|view| {
         let (settings, service) =
             (&view.settings, is_member || view.settings.servers.contains(own));
-        Staying {
+        RemainingRoles {
             service,
-            front: settings.balancers.contains(own) || (service && settings.behind.is_some()),
+            frontend: settings.balancers.contains(own) || (service && settings.behind.is_some()),
             builds: settings.builder.as_ref() == Some(own),
         }
     }))
 }
 
 /// Whether this server has a balancer for a group that does not name it, so that an undo would take it away.
-pub fn balances_unnamed(status: &Status, group: &GroupName) -> bool {
+pub fn balances_unnamed(status: &MeshStatus, group: &GroupName) -> bool {
     status.group(group).zip(status.node.as_ref()).is_some_and(|(view, own)| {
         view.watchers.contains(own)
             && !view.settings.balancers.contains(own)
@@ -100,7 +103,7 @@ pub fn is_system_node(shared: &Shared) -> bool {
 /// Undoes the preparation of one server after the other, and names the command for each one where that fails.
 pub async fn undo_on(
     shared: &Shared,
-    status: &Status,
+    status: &MeshStatus,
     group: &GroupName,
     servers: &BTreeSet<String>,
 ) {
@@ -111,9 +114,12 @@ pub async fn undo_on(
         }
         let undone = async {
             if is_silent(status, server) {
-                return Err(Failed::error(format!("{server} is silent")));
+                return Err(CommandError::error(format!("{server} is silent")));
             }
-            preparation::enter(shared, server).await?.take::<Kept>(Step::Undo(group.clone())).await
+            preparation::enter(shared, server)
+                .await?
+                .take::<GroupLeftovers>(Step::Undo(group.clone()))
+                .await
         };
         let undone = undone.await;
         has_reloaded = undone.as_ref().is_ok_and(|kept| kept.has_reloaded);
@@ -135,7 +141,7 @@ pub async fn undo_on(
 }
 
 /// Lists what stays.
-pub fn in_words(server: &str, kept: &Kept) -> String {
+pub fn in_words(server: &str, kept: &GroupLeftovers) -> String {
     let lists = [("data", &kept.data), ("your own", &kept.own), ("packages", &kept.packages)];
     let lines = Vec::from_iter(
         lists

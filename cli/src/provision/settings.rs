@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::settings::{SettingsChanged, SettingsRequest};
-use baton_api::text::overriding;
-use baton_api::view::{GroupView, Outlook, ServiceState, named};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::settings::{SettingsChangeResponse, SettingsRequest};
+use baton_api::text::override_warning;
+use baton_api::view::{BlockerOutlook, GroupView, ServiceState, list_names};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_deploy::plan::planned;
+use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait;
 use baton_node::monitor::rules;
 use serde_json::json;
@@ -68,16 +68,16 @@ impl Activation {
         shared: &Shared,
         group: &GroupName,
         request: SettingsRequest,
-    ) -> Outcome {
+    ) -> CommandResult {
         let Self { no_restart, no_error_guard, no_wait, timeout } = *self;
-        let (caller, request) = (
-            shared.caller(),
-            SettingsRequest { no_restart, no_error_guard, person: person(), ..request },
+        let (context, request) = (
+            shared.context(),
+            SettingsRequest { no_restart, no_error_guard, person: user_name(), ..request },
         );
         if !no_restart && !request.dry_run {
             check_databases(shared, group, &request).await?;
         }
-        let SettingsChanged { changed, rollout } = caller
+        let SettingsChangeResponse { changed, rollout } = context
             .client
             .change_settings(&group, &request)
             .await
@@ -105,13 +105,13 @@ impl Activation {
             ),
         };
         if !request.dry_run {
-            let effects = caller.client.effects(&group).await.unwrap_or_default();
+            let effects = context.client.effects(&group).await.unwrap_or_default();
             let names =
                 effects.overriding.iter().filter(|name| request.variables.contains_key(*name));
             effects
                 .without_effect
                 .iter()
-                .chain(&overriding(group.as_str(), names))
+                .chain(&override_warning(group.as_str(), names))
                 .for_each(|it| tell_line(&format!("warning: {it}")));
         }
         let view = view_of(shared, group).await?;
@@ -122,7 +122,7 @@ impl Activation {
             && view.states.values().all(|it| *it == ServiceState::Silent);
         if rollout.is_some() && !no_wait && !has_no_servers {
             shared.tell(|| words);
-            return wait(&caller, group, rollout, timeout).await;
+            return wait(&context, group, rollout, timeout).await;
         }
         if rollout.is_some() && has_no_servers {
             words += &format!(
@@ -167,14 +167,14 @@ async fn check_databases(
     shared: &Shared,
     group: &GroupName,
     request: &SettingsRequest,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let client = shared.client();
     // Without an answer, the change itself says what is wrong.
     let Ok(view) = view_of(shared, group).await else { return Ok(()) };
-    if request.build_only || view.rollout.is_some_and(|state| !state.is_over()) {
+    if request.build_only || view.rollout.is_some_and(|state| !state.is_finished()) {
         return Ok(());
     }
-    let Ok(plan) = planned(&client, group, None).await else { return Ok(()) };
+    let Ok(plan) = fetch(&client, group, None).await else { return Ok(()) };
     if plan.discarded.is_none() && plan.lost_data.is_empty() {
         return Ok(());
     }
@@ -185,7 +185,7 @@ async fn check_databases(
         return Ok(());
     }
     if let Some(why) = plan.discarded.as_ref().filter(|_| !request.undo) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{why}\nNothing was changed. To set values without a restart, add --no-restart"
         )));
     }
@@ -208,15 +208,15 @@ pub async fn warn_of_effects(shared: &Shared, group: &GroupName) {
 }
 
 /// Returns a group as the leader sees it.
-pub async fn view_of(shared: &Shared, group: &GroupName) -> Result<GroupView, Failed> {
+pub async fn view_of(shared: &Shared, group: &GroupName) -> Result<GroupView, CommandError> {
     view_among(shared.client().groups().await?, group)
 }
 
 /// Returns one of these groups.
-pub fn view_among(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, Failed> {
+pub fn view_among(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
     let found = groups.into_iter().find(|it| it.name == group.as_str());
     found.ok_or_else(|| {
-        Failed::refused(format!("there is no group {group}; to list them: baton group list"))
+        CommandError::refused(format!("there is no group {group}; to list them: baton group list"))
     })
 }
 
@@ -225,7 +225,7 @@ pub async fn await_joined(
     shared: &Shared,
     group: &GroupName,
     servers: &[NodeName],
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let (client, until) = (shared.client(), Instant::now() + JOINED_WITHIN);
     let mut missing = servers.iter().map(NodeName::to_string).collect_set();
     loop {
@@ -245,7 +245,7 @@ pub async fn await_joined(
                      other, see: journalctl -u baton. Then repeat this command"
                 ),
             };
-            return Err(Failed { exit: Exit::Paused, message });
+            return Err(CommandError { exit: Exit::Paused, message });
         }
         sleep(LOOK_EVERY).await;
     }
@@ -256,7 +256,7 @@ pub async fn await_serving(
     shared: &Shared,
     group: &GroupName,
     servers: &[NodeName],
-) -> Result<String, Failed> {
+) -> Result<String, CommandError> {
     let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
     let (mut down_since, until) = (None, Instant::now() + SERVING_WITHIN);
     let (mut causes, mut failing_since, mut held_since) = (Causes::default(), None, None);
@@ -272,14 +272,15 @@ pub async fn await_serving(
         down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
         if let Some(view) = view {
             let held = view.held.iter().filter(|(name, _)| names.contains(name));
-            let held = Vec::from_iter(
-                held.filter_map(|(name, lack)| rules::held(group.as_str(), name, lack)),
-            );
+            let held =
+                Vec::from_iter(held.filter_map(|(name, lack)| {
+                    rules::held_back_problem(group.as_str(), name, lack)
+                }));
             held_since = held_since.or(Some(Instant::now())).filter(|_| !held.is_empty());
             if held_since.is_some_and(|since| since.elapsed() >= HELD_AT_MOST) {
                 let lines =
                     Vec::from_iter(held.iter().flat_map(|finding| finding.lines(relay::reader())));
-                return Err(Failed { exit: Exit::Paused, message: lines.join("\n") });
+                return Err(CommandError { exit: Exit::Paused, message: lines.join("\n") });
             }
             let mut obstacles = view.obstacles.iter().filter(|(name, _)| names.contains(name));
             for name in &names {
@@ -292,15 +293,15 @@ pub async fn await_serving(
                     .for_each(|it| shared.tell(|| it));
             }
             if let Some((name, obstacle)) =
-                obstacles.find(|(_, it)| it.outlook != Outlook::Starting)
+                obstacles.find(|(_, it)| it.outlook != BlockerOutlook::Starting)
                 && (failing_since.get_or_insert_with(Instant::now).elapsed() >= FAILS_AT_MOST
-                    || obstacle.outlook == Outlook::GivenUp)
+                    || obstacle.outlook == BlockerOutlook::GivenUp)
             {
                 let message = format!(
                     "{group} is not in service yet on {name}: {}\nMend that. For the next step: baton doctor",
                     obstacle.cause
                 );
-                return Err(Failed { exit: Exit::Paused, message });
+                return Err(CommandError { exit: Exit::Paused, message });
             }
             let (servers, is_one) = (names.join(", "), names.len() == 1);
             let Some(version) = view.version else {
@@ -314,14 +315,16 @@ pub async fn await_serving(
                     }
                     [] => None,
                     [only] => Some(format!(", and {only} sends to {them}")),
-                    all => Some(format!(", and the balancers on {} send to {them}", named(all))),
+                    all => {
+                        Some(format!(", and the balancers on {} send to {them}", list_names(all)))
+                    }
                 };
                 return Ok(format!("{servers} {runs} {version}{}", balancers.unwrap_or_default()));
             }
         }
         if down_since.is_some_and(|it| it.elapsed() >= DOWN_AT_MOST) || Instant::now() >= until {
             let late = if down.is_empty() { names } else { down };
-            return Err(Failed {
+            return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
                     "{group} is not in service yet on {}: baton doctor",

@@ -1,10 +1,10 @@
 //! Steps in the mesh by which a new machine takes the place of a dead server.
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed};
-use baton_api::request::ByPerson;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, Exit};
+use baton_api::request::AdminRequest;
 use baton_api::settings::DefinitionRequest;
-use baton_api::view::Roles;
+use baton_api::view::ServerRoles;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::cluster::settings::definition::BuildLocation;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct Succession {
 }
 
 impl Succession {
-    pub fn of(roles: &Roles, group: &GroupName, server: &NodeName) -> Self {
+    pub fn of(roles: &ServerRoles, group: &GroupName, server: &NodeName) -> Self {
         Self {
             group: group.clone(),
             server: server.clone(),
@@ -35,14 +35,14 @@ impl Succession {
     }
 
     /// Gives the orders, and waits for their effect. Returns the lines for a person.
-    pub async fn carry_out(&self, shared: &Shared) -> Result<Vec<String>, Failed> {
+    pub async fn carry_out(&self, shared: &Shared) -> Result<Vec<String>, CommandError> {
         let (group, named) =
             (&self.group, |is: bool| Vec::from_iter(is.then(|| self.server.clone())));
         let request = DefinitionRequest {
             servers: named(self.serves),
             balancers: named(self.balances),
             builder: self.builds.then(|| BuildLocation::Server(self.server.clone())),
-            person: person(),
+            person: user_name(),
             ..Default::default()
         };
         shared.client().define_group(&group, &request).await?;
@@ -65,14 +65,14 @@ impl Succession {
 }
 
 /// Removes a dead server, so that its name is free. Returns the permit that it still holds.
-pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String>, Failed> {
+pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String>, CommandError> {
     let client = shared.client();
     let permit = client.permits().await?.into_iter().find(|permit| permit.node == name.as_str());
-    if client.remove_node(&name, &ByPerson { person: person() }).await?.waits_for_quorum {
+    if client.remove_node(&name, &AdminRequest { person: user_name() }).await?.waits_for_quorum {
         let text = format!(
             "{name} is cut off, but the mesh has no majority of its voters, and no new machine can join before it has one: baton recover"
         );
-        return Err(Failed { exit: Exit::NoQuorum, ..Failed::error(text) });
+        return Err(CommandError { exit: Exit::NoQuorum, ..CommandError::error(text) });
     }
     Ok(permit.map(|it| it.id))
 }

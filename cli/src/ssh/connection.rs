@@ -8,8 +8,8 @@ use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use baton_api::exit::Failed;
-use baton_files::access::{self, Access};
+use baton_api::exit::CommandError;
+use baton_files::access::{self, FileAccess};
 use tempfile::TempDir;
 
 use super::login::Login;
@@ -38,9 +38,10 @@ pub fn may_ask() -> bool {
 
 impl Connection {
     /// Logs in. The user's own configuration decides about unknown host keys. Blocks.
-    pub fn open(login: &Login) -> Result<(Self, Found), Failed> {
-        let failed =
-            |error: io::Error| Failed::error(format!("{}: ssh cannot be run: {error}", login.host));
+    pub fn open(login: &Login) -> Result<(Self, Found), CommandError> {
+        let failed = |error: io::Error| {
+            CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
+        };
         let mut connection = Self::start(login).map_err(failed)?;
         let master = connection.master.get_mut().unwrap_or_else(PoisonError::into_inner);
         let mut output = master
@@ -60,7 +61,7 @@ impl Connection {
         let errors =
             fs::read_to_string(connection.directory.path().join("errors")).unwrap_or_default();
         match code {
-            Some(NO_CONNECTION) => Err(Failed::error(login.explain(&errors))),
+            Some(NO_CONNECTION) => Err(CommandError::error(login.explain(&errors))),
             _ => Ok((connection, Found::nothing(&errors))),
         }
     }
@@ -77,7 +78,7 @@ impl Connection {
         ssh.args(["-T", "--", &login.destination, &for_any_shell(&format!("{PROBE}exec cat"))]);
         ssh.stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Access::Private.file(directory.path().join("errors"))?);
+            .stderr(FileAccess::Private.create_file(directory.path().join("errors"))?);
         Ok(Self { master: Mutex::new(ssh.spawn()?), directory })
     }
 

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
+use baton_api::context::user_name;
 use baton_api::document::DocumentRequest;
-use baton_api::exit::{Exit, Failed};
-use baton_api::settings::LinesRequest;
-use baton_api::view::{NodeView, Status};
+use baton_api::exit::{CommandError, Exit};
+use baton_api::settings::SnippetsRequest;
+use baton_api::view::{MeshStatus, NodeView};
 use baton_backup::import;
 use baton_base::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_host::keys;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::credential::Rights;
-use baton_node::monitor::rules::{Observations, WordedFinding, connections};
+use baton_node::monitor::rules::{Observations, RenderedProblem, connections};
 use baton_provision::admission::{credential, token};
-use baton_provision::conversion::{Proposal, Subject, Target};
-use baton_provision::preparation::model::Model;
-use baton_provision::preparation::{Request, Shown, carry_out, front, plan};
+use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceConverter};
+use baton_provision::provisioning::server_template::ServerTemplate;
+use baton_provision::provisioning::{PlanSummary, ProvisionRequest, apply, frontend, plan};
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub enum Mesh {
 
 impl Mesh {
     /// Returns the mesh of this machine, or that of the laptop's project.
-    pub fn of(shared: &Shared) -> Result<Self, Failed> {
+    pub fn of(shared: &Shared) -> Result<Self, CommandError> {
         Ok(match &shared.laptop {
             Some(laptop) => Self::There(Arc::new(laptop.enter()?)),
             None => Self::Here(shared.clone()),
@@ -52,14 +52,14 @@ impl Mesh {
     }
 
     /// Returns the status. Every released baton answers this and [`Self::nodes`], so an upgrade needs nothing else.
-    pub async fn status(&self) -> Result<Status, Failed> {
+    pub async fn status(&self) -> Result<MeshStatus, CommandError> {
         match self {
             Self::Here(shared) => shared.client().status().await,
             Self::There(server) => server.ask("status", Input::Nothing),
         }
     }
 
-    pub async fn nodes(&self) -> Result<Vec<NodeView>, Failed> {
+    pub async fn nodes(&self) -> Result<Vec<NodeView>, CommandError> {
         match self {
             Self::Here(shared) => shared.client().nodes().await,
             Self::There(server) => server.ask("nodes", Input::Nothing),
@@ -67,11 +67,11 @@ impl Mesh {
     }
 
     /// Takes a step of the setup, and returns its result.
-    pub async fn take<T: DeserializeOwned>(&self, step: Step) -> Result<T, Failed> {
+    pub async fn take<T: DeserializeOwned>(&self, step: Step) -> Result<T, CommandError> {
         match self {
             Self::Here(shared) => {
                 serde_json::from_slice(step.take(shared).await?.to_string().as_bytes())
-                    .map_err(Failed::error)
+                    .map_err(CommandError::error)
             }
             Self::There(server)
                 if matches!(step, Step::Plan(_) | Step::Prepare { .. } | Step::Undo(_)) =>
@@ -129,9 +129,9 @@ pub enum Step {
     /// Ends the build of an upload.
     CancelBuild(ChunkHash),
     /// Gives the changes that a request would make.
-    Plan(Box<Request>),
+    Plan(Box<ProvisionRequest>),
     /// Makes those changes, if they still are the ones that were shown.
-    Prepare { request: Box<Request>, shown: Shown, reloads: bool },
+    Prepare { request: Box<ProvisionRequest>, shown: PlanSummary, reloads: bool },
     /// Undoes those for a removed group. Gives what stays.
     Undo(GroupName),
     /// Gives the own lines that the mesh has for a group, if this server can read them.
@@ -141,9 +141,9 @@ pub enum Step {
     /// Replaces those of the mesh.
     StoreLines { group: GroupName, lines: ConfigSnippets, dry_run: bool },
     /// Gives the conversion of this server, in words.
-    ProposeConversion(GroupName, Target),
+    ProposeConversion(GroupName, ConversionTarget),
     /// Makes it, under a permit.
-    Convert(GroupName, Target, Box<Proposal>),
+    Convert(GroupName, ConversionTarget, Box<ConversionProposal>),
     /// Gives the setup of each server that answers.
     LocalSetups,
     /// Gives the ports at which programs of this server listen.
@@ -158,41 +158,47 @@ pub enum Step {
 
 impl Step {
     /// Takes the step on this server.
-    pub async fn take(self, shared: &Shared) -> Result<Value, Failed> {
-        let caller = shared.caller();
+    pub async fn take(self, shared: &Shared) -> Result<Value, CommandError> {
+        let context = shared.context();
         Ok(match self {
-            Self::CanAdmit => json!(token::can_issue(&caller)),
+            Self::CanAdmit => json!(token::can_issue(&context)),
             Self::Predecessor => {
                 json!(import::predecessor(&shared.data_dir).map(|it| it.to_string()))
             }
             Self::Token(role) => json!(
-                token::issue(&caller, token::NewToken::for_one(role, &ServerRights::all()))
-                    .await?
-                    .to_string()
+                token::issue(
+                    &context,
+                    token::JoinTokenOptions::for_one(role, &ServerRights::all())
+                )
+                .await?
+                .to_string()
             ),
             Self::Key(name, rights) => {
-                json!(credential::issue(&caller, name, rights, None).await?.to_secret_text())
+                json!(credential::issue(&context, name, rights, None).await?.to_secret_text())
             }
             Self::OwnKey => json!(
-                keys::signer_here(&caller)?
+                keys::local_signer(&context)?
                     .map(|it| (it.credential().key, it.credential().rights.clone()))
             ),
             Self::Deployers => json!(shared.client().deployers().await?),
             Self::LetDeploy(key, group) => {
-                json!(credential::let_deploy(&caller, key, &group).await?)
+                json!(credential::grant_deploy(&context, key, &group).await?)
             }
             Self::ListeningPorts => {
-                let sockets = baton_host::tcp_table::listening().map_err(Failed::error)?;
+                let sockets = baton_host::tcp_table::listening().map_err(CommandError::error)?;
                 json!(Vec::from_iter(sockets.iter().map(|socket| socket.local.port())))
             }
-            Self::Document(group) => json!(caller.client.document(&group).await?),
-            Self::Effects(group) => json!(caller.client.effects(&group).await?),
+            Self::Document(group) => json!(context.client.document(&group).await?),
+            Self::Effects(group) => json!(context.client.effects(&group).await?),
             Self::Preview(request) => {
-                let request = DocumentRequest { person: person(), ..*request };
-                json!(caller.client.replace_document(&request.document.name, &request).await?)
+                let request = DocumentRequest { person: user_name(), ..*request };
+                json!(context.client.replace_document(&request.document.name, &request).await?)
             }
             Self::ProposeConversion(group, target) => json!(
-                Subject::inspect(&group, target).await.map_err(Failed::refused)?.proposal(target)
+                ServiceConverter::inspect(&group, target)
+                    .await
+                    .map_err(CommandError::refused)?
+                    .proposal(target)
             ),
             Self::Convert(group, target, seen) => {
                 crate::provision::conversion::here(shared, &group, target, &seen)
@@ -202,9 +208,12 @@ impl Step {
             Self::Complete => json!(complete(shared, &[]).await?),
             Self::CompleteWithout(silent) => json!(complete(shared, &silent).await?),
             Self::Describe(group) => {
-                json!(block_in_place(|| Model::here(&group)).map_err(Failed::refused)?)
+                json!(
+                    block_in_place(|| ServerTemplate::from_this_server(&group))
+                        .map_err(CommandError::refused)?
+                )
             }
-            Self::Certificate(group) => json!(front::certificate_here(&group)),
+            Self::Certificate(group) => json!(frontend::local_certificate(&group)),
             Self::Roles(name) => json!(shared.client().roles(&name).await?),
             Self::MakeRoom(name) => json!(make_room(shared, &name).await?),
             Self::Succeed(succession) => json!(succession.carry_out(shared).await?),
@@ -215,23 +224,23 @@ impl Step {
                 crate::provision::removal::undo_here(shared, &group, Default::default()).await?
             ),
             Self::StoredLines(group) => json!(stored_lines(shared, &group).await?),
-            Self::LinesHere(group) => json!(baton_host::line_files::here(&group)),
-            Self::StoreLines { group, lines, dry_run } => caller
+            Self::LinesHere(group) => json!(baton_host::snippet_files::read_local(&group)),
+            Self::StoreLines { group, lines, dry_run } => context
                 .client
-                .set_lines(&group, &LinesRequest { lines, dry_run, person: person() })
+                .set_lines(&group, &SnippetsRequest { lines, dry_run, person: user_name() })
                 .await
                 .map(|_| Value::Null)?,
             Self::LocalSetups => {
-                let servers = Observations::collect(&caller.client).await?.health.nodes;
+                let servers = Observations::collect(&context.client).await?.health.nodes;
                 Value::from_iter(
                     servers.into_iter().map(|server| (server.node, json!(server.local_setup))),
                 )
             }
             Self::Plan(request) => {
-                json!(block_in_place(|| plan(&request)).map_err(Failed::refused)?)
+                json!(block_in_place(|| plan(&request)).map_err(CommandError::refused)?)
             }
             Self::Prepare { request, shown, reloads } => {
-                block_in_place(|| carry_out(&request, &shown, reloads)).map_err(Failed::error)?;
+                block_in_place(|| apply(&request, &shown, reloads)).map_err(CommandError::error)?;
                 Value::Null
             }
         })
@@ -242,7 +251,7 @@ impl Step {
 async fn stored_lines(
     shared: &Shared,
     group: &GroupName,
-) -> Result<Option<ConfigSnippets>, Failed> {
+) -> Result<Option<ConfigSnippets>, CommandError> {
     // The daemon would leave a file that this command can neither read nor delete.
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
@@ -250,10 +259,10 @@ async fn stored_lines(
     let Some(file) = shared.client().lines_file(group).await? else { return Ok(None) };
     let read = std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
     read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-        .map_err(|error| Failed::error(format!("{}: {error}", file.display())))
+        .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))
 }
 
-async fn complete(shared: &Shared, silent: &[String]) -> Result<Status, Failed> {
+async fn complete(shared: &Shared, silent: &[String]) -> Result<MeshStatus, CommandError> {
     let until = Instant::now() + COMPLETE_WITHIN;
     loop {
         let seen = Observations::collect(&shared.client()).await?;
@@ -268,9 +277,9 @@ async fn complete(shared: &Shared, silent: &[String]) -> Result<Status, Failed> 
         if Instant::now() >= until {
             let findings: Vec<_> = findings
                 .iter()
-                .map(|finding| WordedFinding::new(finding, relay::reader()).to_text())
+                .map(|finding| RenderedProblem::new(finding, relay::reader()).to_text())
                 .collect();
-            return Err(Failed::error(format!(
+            return Err(CommandError::error(format!(
                 "{}\nThen check again: baton doctor",
                 findings.join("\n")
             )));

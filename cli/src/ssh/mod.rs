@@ -13,7 +13,7 @@ use std::io::{self, Cursor, Read};
 use std::net::SocketAddr;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_host::kernel::CAN_SERVE;
 use connection::Connection;
 use login::Login;
@@ -84,17 +84,17 @@ impl Ended {
     }
 
     /// Returns the error of a baton that has failed on `host`, with its exit code.
-    pub fn failure(&self, host: &str) -> Failed {
+    pub fn failure(&self, host: &str) -> CommandError {
         let why = self.stderr.trim().trim_start_matches("baton: ");
         let why = if why.is_empty() { "the command was cut off there" } else { why };
-        let exit = Some(Exit::of(self.status)).filter(|it| *it != Exit::Done);
-        Failed { message: format!("{host}: {why}"), exit: exit.unwrap_or(Exit::Error) }
+        let exit = Some(Exit::from_status(self.status)).filter(|it| *it != Exit::Done);
+        CommandError { message: format!("{host}: {why}"), exit: exit.unwrap_or(Exit::Error) }
     }
 }
 
 impl Remote {
     /// Logs in once, to see whether commands can run as root. Asks nothing.
-    pub fn connect(login: impl Into<Login>) -> Result<Self, Failed> {
+    pub fn connect(login: impl Into<Login>) -> Result<Self, CommandError> {
         let login = login.into();
         let mut remote = Self {
             host: login.host.clone(),
@@ -114,7 +114,7 @@ impl Remote {
     }
 
     /// Opens one connection for all commands. At a terminal, `ssh` and `sudo` may ask the person.
-    pub fn open(login: Login) -> Result<Self, Failed> {
+    pub fn open(login: Login) -> Result<Self, CommandError> {
         let (connection, found) = tokio::task::block_in_place(|| Connection::open(&login))?;
         let root = found.root(&login, connection::may_ask())?;
         Ok(Self {
@@ -127,7 +127,7 @@ impl Remote {
     }
 
     /// Asks now for the password that `sudo` needs, if it needs one. Returns that password.
-    pub fn unlock(&self) -> Result<Option<&str>, Failed> {
+    pub fn unlock(&self) -> Result<Option<&str>, CommandError> {
         let accepts = |password: &str| {
             Ok(self.finish(self.as_root("true", false), Some(password), Input::Nothing)?.succeeded)
         };
@@ -140,35 +140,42 @@ impl Remote {
     }
 
     /// Runs a shell script as root.
-    pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, Failed> {
+    pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, CommandError> {
         self.finish(self.as_root(script, false), self.unlock()?, input)
     }
 
     /// Runs baton with these words as root, and reads its JSON.
-    pub fn ask<T: DeserializeOwned>(&self, words: &str, input: Input<'_>) -> Result<T, Failed> {
+    pub fn ask<T: DeserializeOwned>(
+        &self,
+        words: &str,
+        input: Input<'_>,
+    ) -> Result<T, CommandError> {
         self.answer(&self.run(&format!("exec baton {words} -o json"), input)?)
     }
 
-    fn answer<T: DeserializeOwned>(&self, ended: &Ended) -> Result<T, Failed> {
+    fn answer<T: DeserializeOwned>(&self, ended: &Ended) -> Result<T, CommandError> {
         if !ended.succeeded {
             return Err(ended.failure(&self.host));
         }
         // `baton-api` has compiled the decoders for bytes already. Those for text would be a second copy of each.
         let answer = serde_json::from_slice(ended.stdout.as_bytes());
         answer.map_err(|error| {
-            Failed::error(format!("{}: the answer of its baton cannot be read: {error}", self.host))
+            CommandError::error(format!(
+                "{}: the answer of its baton cannot be read: {error}",
+                self.host
+            ))
         })
     }
 
     /// Starts a shell script as root. Its output and its errors go into pipes, for [`shell::pass_on`].
-    pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, Failed> {
+    pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, CommandError> {
         let mut ssh = self.as_root(script, false);
         ssh.stdout(Stdio::piped()).stderr(Stdio::piped());
         start(ssh, self.unlock()?, input).map_err(|error| self.no_ssh(&error))
     }
 
     /// Like [`Self::start`], at the terminal of this process.
-    pub fn start_at_terminal(&self, script: &str) -> Result<Child, Failed> {
+    pub fn start_at_terminal(&self, script: &str) -> Result<Child, CommandError> {
         self.as_root(script, true)
             .stdout(Stdio::piped())
             .spawn()
@@ -176,12 +183,12 @@ impl Remote {
     }
 
     /// Runs a shell script as root. All its output goes to the standard error of this process at once.
-    pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, Failed> {
+    pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, CommandError> {
         let running = self.start(script, Input::File(input))?;
         tokio::task::block_in_place(|| {
             shell::pass_on(running, &mut io::stderr(), &mut io::stderr())
         })
-        .map_err(Failed::error)
+        .map_err(CommandError::error)
     }
 
     /// Lets a port of this machine lead to an address on the server, for as long as the shared connection lasts.
@@ -190,7 +197,7 @@ impl Remote {
     }
 
     /// Fails if a command has ended because the shared connection has. The command's own exit code may be the same.
-    pub fn check_connection(&self, status: ExitStatus) -> Result<(), Failed> {
+    pub fn check_connection(&self, status: ExitStatus) -> Result<(), CommandError> {
         let Some(connection) =
             self.connection.as_ref().filter(|_| status.code() == Some(NO_CONNECTION))
         else {
@@ -198,14 +205,14 @@ impl Remote {
         };
         let host = &self.host;
         if connection.is_lost() {
-            return Err(Failed::error(format!(
+            return Err(CommandError::error(format!(
                 "the connection to {host} was lost. A build or a rollout that has begun goes on. To continue, repeat this command"
             )));
         }
         match output(self.ssh("true", "-T"), None, Input::Nothing)
             .is_ok_and(|it| it.status.code() == Some(NO_CONNECTION))
         {
-            true => Err(Failed::refused(format!(
+            true => Err(CommandError::refused(format!(
                 "{host}: its sshd allows no second session on a connection. Set MaxSessions in its sshd_config to 3 or more"
             ))),
             false => Ok(()),
@@ -248,20 +255,20 @@ impl Remote {
         ssh: Command,
         password: Option<&str>,
         input: Input<'_>,
-    ) -> Result<Ended, Failed> {
+    ) -> Result<Ended, CommandError> {
         // Other tasks go on meanwhile, such as the setup of other servers.
         let output = tokio::task::block_in_place(|| output(ssh, password, input))
             .map_err(|error| self.no_ssh(&error))?;
         let ended = Ended::of(&output);
         self.check_connection(output.status)?;
         if output.status.code() == Some(NO_CONNECTION) {
-            return Err(Failed::error(self.login.explain(&ended.stderr)));
+            return Err(CommandError::error(self.login.explain(&ended.stderr)));
         }
         Ok(ended)
     }
 
-    fn no_ssh(&self, error: &io::Error) -> Failed {
-        Failed::error(format!("{}: ssh cannot be run: {error}", self.host))
+    fn no_ssh(&self, error: &io::Error) -> CommandError {
+        CommandError::error(format!("{}: ssh cannot be run: {error}", self.host))
     }
 }
 
@@ -272,15 +279,17 @@ fn shell(script: &str) -> Command {
 }
 
 /// Runs a shell script on this server, like [`Remote::run_aloud`] on another one.
-pub fn run_here_aloud(script: &str, input: File) -> Result<ExitStatus, Failed> {
+pub fn run_here_aloud(script: &str, input: File) -> Result<ExitStatus, CommandError> {
     tokio::task::block_in_place(|| shell(script).stdin(input).stdout(io::stderr()).status())
-        .map_err(Failed::error)
+        .map_err(CommandError::error)
 }
 
 /// Runs a shell script on this server, like [`Remote::run`] on another one.
-pub fn run_here(script: &str, input: Input<'_>) -> Result<Ended, Failed> {
+pub fn run_here(script: &str, input: Input<'_>) -> Result<Ended, CommandError> {
     let output = output(shell(script), None, input);
-    output.map(|output| Ended::of(&output)).map_err(|error| Failed::error(format!("sh: {error}")))
+    output
+        .map(|output| Ended::of(&output))
+        .map_err(|error| CommandError::error(format!("sh: {error}")))
 }
 
 fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Output> {

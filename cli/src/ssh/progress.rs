@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use baton_api::exit::Failed;
-use baton_provision::preparation::PROGRESS;
+use baton_api::exit::CommandError;
+use baton_provision::provisioning::PROGRESS_PREFIX;
 use serde::de::DeserializeOwned;
 
 use super::{Ended, Input, Remote, shell, without_user};
@@ -25,7 +25,8 @@ impl Write for Errors<'_> {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.kept.extend(part.iter().take(ERROR_BYTES_MAX - self.kept.len()));
             if part.ends_with(b"\n") {
-                if let Some(text) = self.kept[self.line_begins..].strip_prefix(PROGRESS.as_bytes())
+                if let Some(text) =
+                    self.kept[self.line_begins..].strip_prefix(PROGRESS_PREFIX.as_bytes())
                 {
                     tell_line(&format!(
                         "{}: {}",
@@ -50,14 +51,14 @@ pub(super) fn ask<T: DeserializeOwned>(
     server: &Remote,
     words: &str,
     input: &str,
-) -> Result<T, Failed> {
+) -> Result<T, CommandError> {
     let running = server.start(&format!("exec baton {words} -o json"), Input::Text(input))?;
     let (mut stdout, mut errors) = (
         Vec::new(),
         Errors { server: without_user(&server.host), kept: Vec::new(), line_begins: 0 },
     );
     let status = tokio::task::block_in_place(|| shell::pass_on(running, &mut stdout, &mut errors))
-        .map_err(Failed::error)?;
+        .map_err(CommandError::error)?;
     server.check_connection(status)?;
     server.answer(&Ended::of(&std::process::Output { status, stdout, stderr: errors.kept }))
 }

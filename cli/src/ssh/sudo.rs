@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 
 use super::login::Login;
 use super::{last_line, without_user};
@@ -41,7 +41,7 @@ impl Found {
     }
 
     /// Returns the way to root. A password is one only if a person can be asked.
-    pub fn root(&self, login: &Login, may_ask: bool) -> Result<Root, Failed> {
+    pub fn root(&self, login: &Login, may_ask: bool) -> Result<Root, CommandError> {
         match self.way.as_str() {
             "root" => Ok(Root::Is),
             "sudo" => Ok(Root::Sudo),
@@ -51,12 +51,12 @@ impl Found {
             {
                 Ok(Root::Password(OnceLock::new()))
             }
-            why if why.contains("must have a tty") => Err(Failed::refused(format!(
+            why if why.contains("must have a tty") => Err(CommandError::refused(format!(
                 "{}: its sudo demands a terminal. Remove `Defaults requiretty` from its sudoers, or name root@{}",
                 login.host,
                 without_user(&login.destination)
             ))),
-            why => Err(Failed::refused(format!(
+            why => Err(CommandError::refused(format!(
                 "{}: this login cannot become root: {why}. Name root@{}, or allow sudo without a password there",
                 login.host,
                 without_user(&login.destination)
@@ -101,8 +101,8 @@ impl Root {
     pub fn password(
         &self,
         host: &str,
-        accepts: impl Fn(&str) -> Result<bool, Failed>,
-    ) -> Result<Option<&str>, Failed> {
+        accepts: impl Fn(&str) -> Result<bool, CommandError>,
+    ) -> Result<Option<&str>, CommandError> {
         let Self::Password(known) = self else { return Ok(None) };
         let mut accepted = ACCEPTED.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(password) = known.get() {
@@ -115,13 +115,13 @@ impl Root {
                 .and_then(|()| terminal.read_secure_line())
         };
         for password in accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(ask)) {
-            let password = password.map_err(Failed::error)?;
+            let password = password.map_err(CommandError::error)?;
             if accepts(&password)? {
                 *accepted = Some(password.clone());
                 return Ok(Some(known.get_or_init(|| password)));
             }
         }
-        Err(Failed::refused(format!(
+        Err(CommandError::refused(format!(
             "{host}: sudo refuses the password, or this login may not use sudo"
         )))
     }

@@ -7,7 +7,7 @@ pub mod signals;
 
 use std::sync::Arc;
 
-use baton_api::caller::{Console, Meter, RolloutReport};
+use baton_api::context::{Console, ProgressIndicator, RolloutReporter};
 use indicatif::ProgressBar;
 
 use crate::terminal::output::{Format, is_confirmed, print_line, tell_line};
@@ -18,7 +18,7 @@ use crate::views::rollout::Report;
 pub struct Terminal(pub Format);
 
 impl Console for Terminal {
-    fn is_for_people(&self) -> bool {
+    fn is_human_readable(&self) -> bool {
         self.0 == Format::Text
     }
 
@@ -34,18 +34,18 @@ impl Console for Terminal {
         is_confirmed(question)
     }
 
-    fn meter(&self) -> Option<Arc<dyn Meter>> {
+    fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
         Some(Arc::new(Bar(bar(self.0)?)))
     }
 
-    fn rollout_report(&self) -> Box<dyn RolloutReport> {
+    fn rollout_reporter(&self) -> Box<dyn RolloutReporter> {
         Box::new(Report::new(self.0))
     }
 }
 
 struct Bar(ProgressBar);
 
-impl Meter for Bar {
+impl ProgressIndicator for Bar {
     fn show(&self, done: u64, total: u64, label: &str) {
         self.0.set_length(total);
         self.0.set_position(done);

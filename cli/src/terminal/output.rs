@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use baton_host::kernel::awaits_input;
+use baton_host::kernel::wait_for_input;
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -84,7 +84,7 @@ pub fn is_accepted(offer: &str) -> bool {
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 fn is_silent_for(time: Duration) -> bool {
-    awaits_input(std::io::stdin(), Some(time)).is_ok_and(|has_input| !has_input)
+    wait_for_input(std::io::stdin(), Some(time)).is_ok_and(|has_input| !has_input)
 }
 
 /// Returns the answer of a person; `None` if there is nobody.
@@ -190,7 +190,7 @@ pub fn listed(names: Option<&Vec<String>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_api::view::{bytes, local_time};
+    use baton_api::view::{format_bytes, format_local_time};
 
     use super::*;
 
@@ -213,14 +213,14 @@ mod tests {
     #[test]
     fn bytes_are_told_in_the_unit_that_fits() {
         assert_eq!(
-            [bytes(0), bytes(1023), bytes(1536), bytes(5 << 30)],
+            [format_bytes(0), format_bytes(1023), format_bytes(1536), format_bytes(5 << 30)],
             ["0 B", "1023 B", "1.5 KiB", "5.0 GiB"]
         );
     }
 
     #[test]
     fn people_see_dates_and_no_seconds_since_1970() {
-        let shown = local_time(1_700_000_000);
+        let shown = format_local_time(1_700_000_000);
         // It is the 14th or the 15th, depending on the time zone.
         assert!(shown.starts_with("2023-11-1"), "{shown}");
     }

@@ -7,9 +7,9 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::limits::VARIABLE_BYTES_MAX;
-use baton_host::kernel::awaits_input;
+use baton_host::kernel::wait_for_input;
 use rustix::termios::{
     InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
@@ -149,8 +149,10 @@ impl Hidden {
     fn read(&mut self) -> io::Result<Answer> {
         let (mut answer, mut keys) = (Answer::default(), [0; 4096]);
         while !matches!(answer.state, State::Ended | State::Canceled) {
-            if !awaits_input(&self.input, (answer.state == State::LineEnded).then_some(ENDS_AFTER))?
-            {
+            if !wait_for_input(
+                &self.input,
+                (answer.state == State::LineEnded).then_some(ENDS_AFTER),
+            )? {
                 break;
             }
             match self.input.read(&mut keys)? {
@@ -170,15 +172,15 @@ impl Drop for Hidden {
 }
 
 /// Asks at the terminal, which does not show the answer. The answer has no line break at its end.
-pub fn ask_secret(question: &str) -> Result<String, Failed> {
+pub fn ask_secret(question: &str) -> Result<String, CommandError> {
     if !io::stderr().is_terminal() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "standard error is no terminal, so nothing can be asked: give the value on standard input",
         ));
     }
     let answer = Hidden::begin(question).and_then(|mut terminal| terminal.read());
-    let answer = answer.map_err(|error| Failed::error(format!("the terminal: {error}")))?;
-    answer.text().map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))
+    let answer = answer.map_err(|error| CommandError::error(format!("the terminal: {error}")))?;
+    answer.text().map_err(|why| CommandError::refused(format!("{why}. Nothing was changed")))
 }
 
 #[cfg(test)]

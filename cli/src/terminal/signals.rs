@@ -3,7 +3,7 @@
 use std::future::{pending, ready};
 use std::time::Duration;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_host::kernel::ignores_hangup;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
@@ -25,8 +25,8 @@ pub struct Signals {
 
 impl Signals {
     /// Starts to catch the signals.
-    pub fn catch() -> Result<Self, Failed> {
-        let catch = |kind| signal(kind).map_err(Failed::error);
+    pub fn catch() -> Result<Self, CommandError> {
+        let catch = |kind| signal(kind).map_err(CommandError::error);
         let hangup = (!ignores_hangup()).then(|| catch(SignalKind::hangup())).transpose()?;
         let (interrupt, terminate) =
             (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
@@ -60,9 +60,9 @@ impl Signals {
 }
 
 /// Calls `last` before SIGHUP ends this process.
-pub fn before_hangup(last: fn()) -> Result<(), Failed> {
+pub fn before_hangup(last: fn()) -> Result<(), CommandError> {
     if !ignores_hangup() {
-        let mut hangup = signal(SignalKind::hangup()).map_err(Failed::error)?;
+        let mut hangup = signal(SignalKind::hangup()).map_err(CommandError::error)?;
         tokio::spawn(async move {
             hangup.recv().await;
             last();

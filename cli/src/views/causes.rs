@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use baton_service::excerpt::gist;
+use baton_service::excerpt::summarize;
 
 /// Time for which a server must be held up. Most services refuse connections for a second or two.
 const LASTS_FOR: Duration = Duration::from_secs(3);
@@ -30,7 +30,7 @@ impl Causes {
         let Held { since, told, has_lines } = self.0.entry(server.to_owned()).or_default();
         // Between two crashes, a service only starts and refuses connections.
         *has_lines |= cause?.contains('\n');
-        let cause = gist(cause.filter(|it| it.contains('\n') || !*has_lines)?);
+        let cause = summarize(cause.filter(|it| it.contains('\n') || !*has_lines)?);
         let is_due = since.get_or_insert_with(Instant::now).elapsed() >= LASTS_FOR;
         (is_due && told.len() < TOLD_MAX && !told.contains(&cause)).then(|| {
             told.push(cause.clone());

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use baton_api::settings::Effects;
+use baton_api::settings::SettingsEffects;
 use baton_api::settings::SettingsView;
-use baton_api::view::{CertificateView, GroupView, local_time};
+use baton_api::view::{CertificateView, GroupView, format_local_time};
 use baton_base::id::GateName;
 use baton_rollout::cluster::absence::AbsentAfter;
 use baton_rollout::cluster::policy::RolloutStrategy;
@@ -73,7 +73,10 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
         ) {
             (Some(problem), _) => format!("\nwarning: on {balancer}, {}", in_one_line(problem)),
             (None, Some(end)) => {
-                format!("\ncertificate of {domain} on {balancer}: valid until {}", local_time(*end))
+                format!(
+                    "\ncertificate of {domain} on {balancer}: valid until {}",
+                    format_local_time(*end)
+                )
             }
             (None, None) => format!("\ncertificate of {domain} on {balancer}: not known yet"),
         };
@@ -81,7 +84,7 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
 }
 
 /// Describes the values that come from the servers, and the settings of the group that have no effect.
-pub fn effects_lines(effects: &Effects) -> String {
+pub fn effects_lines(effects: &SettingsEffects) -> String {
     let own = effects.own_values.iter().map(|it| format!("\nfrom node.toml {}", in_one_line(it)));
     let warnings = effects.without_effect.iter().chain(&effects.unshared);
     let data = effects.other_data.iter().map(|line| format!("\nusers' data {}", in_one_line(line)));

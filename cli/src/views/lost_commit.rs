@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use baton_api::view::{PastRollout, RolloutState, local_time};
+use baton_api::view::{PastRolloutView, RolloutState, format_local_time};
 use baton_source::git;
 
 use crate::terminal::output::tell_line;
 
 /// Warns if the commit in service is not in the history of the checkout in `directory`. `past` are the group's rollouts, the latest first.
-pub fn warn(directory: &Path, past: &[PastRollout]) {
+pub fn warn(directory: &Path, past: &[PastRolloutView]) {
     let mut done = past.iter().filter(|it| it.phase == Some(RolloutState::Done)).peekable();
     let Some(commit) = done
         .peek()
@@ -27,6 +27,6 @@ pub fn warn(directory: &Path, past: &[PastRollout]) {
         "warning: {} runs the commit {commit:.7}{author}, which {} has deployed on {}. This checkout lacks it, so its changes would be undone. To keep them: git pull",
         live.group,
         live.person.escape_debug(),
-        local_time(live.created_at)
+        format_local_time(live.created_at)
     ));
 }

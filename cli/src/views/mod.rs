@@ -10,21 +10,21 @@ pub mod samples;
 pub mod transfer;
 mod turns;
 
-use baton_api::view::{AuditView, GateView, PastRollout, first_line, local_time};
+use baton_api::view::{AuditView, GateView, PastRolloutView, first_line, format_local_time};
 use baton_release::origin::{Origin, short_commit};
 
 use crate::terminal::output::{or_dash, table};
 
 /// Formats past rollouts as a table, with or without their groups.
-pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {
-    let row = |it: &PastRollout| {
+pub fn past_in_rows(past: &[PastRolloutView], with_groups: bool) -> String {
+    let row = |it: &PastRolloutView| {
         let cells = [
             it.group.clone(),
-            local_time(it.created_at),
+            format_local_time(it.created_at),
             it.version.clone(),
             or_dash(it.commit.as_deref().map(short_commit).as_ref()),
             or_dash(it.phase.as_ref()),
-            it.ordered_by(),
+            it.requested_by(),
             it.reason.as_deref().map_or("-", first_line).to_owned(),
         ];
         cells.into_iter().skip((!with_groups).into()).collect()
@@ -40,7 +40,7 @@ pub fn audit_in_rows(entries: &[AuditView]) -> String {
         let refused = it.refused.as_ref().map(|why| format!(" (refused: {why})"));
         vec![
             it.index.to_string(),
-            local_time(it.at),
+            format_local_time(it.at),
             it.node.clone(),
             or_dash(it.person.as_ref()),
             or_dash(it.key.as_ref()),

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use baton_api::caller::{Caller, Patience, RolloutReport};
-use baton_api::exit::{Exit, Outcome};
+use baton_api::context::{ClientContext, ProgressTimer, RolloutReporter};
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::request::Accepted;
 use baton_api::view::{
-    GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
+    GateState, GateView, RolloutNode, RolloutState, RolloutTaskState, RolloutView, first_line,
+    format_duration,
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
@@ -49,7 +50,7 @@ pub struct Report {
     has_told_wait: bool,
     /// Time of the last line with news.
     told_at: Instant,
-    patience: Patience,
+    patience: ProgressTimer,
     /// Time at which the reason for a wait of the error guard was reported last.
     suspicion_told_at: Option<Instant>,
 }
@@ -69,7 +70,7 @@ impl Report {
             turns: Turns::default(),
             has_told_wait: false,
             told_at: Instant::now(),
-            patience: Patience::new(Instant::now()),
+            patience: ProgressTimer::new(Instant::now()),
             suspicion_told_at: None,
         }
     }
@@ -168,7 +169,7 @@ impl Report {
     }
 }
 
-impl RolloutReport for Report {
+impl RolloutReporter for Report {
     fn update(&mut self, view: &RolloutView) {
         let remarks = [
             self.new_notes(view),
@@ -198,9 +199,10 @@ impl RolloutReport for Report {
             }
             match awaited(view).filter(|_| news.is_empty() && is_text) {
                 Some(_) if self.told_at.elapsed() < SILENT_FOR => {}
-                Some(step) => news.extend(self.patience.line(Instant::now(), &step)),
+                Some(step) => news.extend(self.patience.poll_line(Instant::now(), &step)),
                 None => {
-                    (self.patience, self.told_at) = (Patience::new(Instant::now()), Instant::now())
+                    (self.patience, self.told_at) =
+                        (ProgressTimer::new(Instant::now()), Instant::now())
                 }
             }
             let found = [staged, remarks, self.new_results(view)].concat();
@@ -237,11 +239,13 @@ fn headline(view: &RolloutView) -> String {
     let gates: String =
         view.gates.iter().map(|gate| format!(", gate {} {}", gate.name, gate.state)).collect();
     let spread = view.spread.map(|spread| format!(", {spread}")).unwrap_or_default();
-    let left =
-        view.seconds_left.map(|left| format!(", about {} left", span(left))).unwrap_or_default();
+    let left = view
+        .seconds_left
+        .map(|left| format!(", about {} left", format_duration(left)))
+        .unwrap_or_default();
     let watch = view
         .watch_left_seconds
-        .map(|left| format!(", watches for {}", span(left)))
+        .map(|left| format!(", watches for {}", format_duration(left)))
         .unwrap_or_default();
     format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
 }
@@ -254,8 +258,10 @@ fn awaited(view: &RolloutView) -> Option<String> {
         view.nodes.iter().filter(|it| it.permit.is_some()).map(|it| it.name.as_str()),
     );
     let turn = (!holders.is_empty()).then(|| format!("the turn of {}", holders.join(", ")));
-    let soak = view.soak_left_seconds.map(|it| format!("the soak, with {} left", span(it)));
-    let watch = view.watch_left_seconds.map(|it| format!("the watch, with {} left", span(it)));
+    let soak =
+        view.soak_left_seconds.map(|it| format!("the soak, with {} left", format_duration(it)));
+    let watch =
+        view.watch_left_seconds.map(|it| format!("the watch, with {} left", format_duration(it)));
     let step = task.or(turn).or(soak).or(watch).or(view.spread.map(|it| it.to_string()));
     let goes_on = !view.over && !matches!(view.phase, RolloutState::Blocked | RolloutState::Paused);
     goes_on.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
@@ -274,7 +280,7 @@ pub fn traffic(view: &RolloutView) -> Option<String> {
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
 pub fn stage(view: &RolloutView) -> String {
-    view.stage_in_words().map(|words| format!(", {words}")).unwrap_or_default()
+    view.describe_stage().map(|words| format!(", {words}")).unwrap_or_default()
 }
 
 fn node_in_words(node: &RolloutNode) -> String {
@@ -321,7 +327,7 @@ fn of_rollout(view: &RolloutView) -> Vec<String> {
     for task in &view.tasks {
         match (&task.node, task.state) {
             (Some(node), _) => events.push(format!("task {} runs on {node}", task.name)),
-            (None, TaskState::Done) => events.push(format!("task {} is done", task.name)),
+            (None, RolloutTaskState::Done) => events.push(format!("task {} is done", task.name)),
             _ => {}
         }
     }
@@ -338,7 +344,9 @@ fn failures(view: &RolloutView) -> Vec<String> {
     }
     servers
         .into_iter()
-        .map(|(failure, servers)| format!("{} failed: {failure}", baton_api::view::named(&servers)))
+        .map(|(failure, servers)| {
+            format!("{} failed: {failure}", baton_api::view::list_names(&servers))
+        })
         .collect()
 }
 
@@ -365,7 +373,7 @@ fn events(view: &RolloutView) -> Vec<String> {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
             events.extend(awaited_connections(node));
-        } else if node.prepared && view.prepares() {
+        } else if node.prepared && view.is_before_switch() {
             let port = node.instances.get(1).and_then(|green| green.port);
             events.extend(
                 port.map(|port| format!("{} has {} ready on port {port}", node.name, view.version)),
@@ -406,7 +414,7 @@ fn last_word(view: &RolloutView) -> String {
         .iter()
         .filter(|_| view.phase == RolloutState::Done)
         .find_map(|it| Some(format!("warning: on {}, {}", it.name, it.foreign_port.as_ref()?)));
-    let sites = baton_api::view::SiteView::texts(&view.sites).join("\n");
+    let sites = baton_api::view::SiteView::describe_all(&view.sites).join("\n");
     let sites = Some(sites).filter(|it| !it.is_empty());
     [port, errors, left, sites, Some(result(view)), correction]
         .into_iter()
@@ -433,7 +441,7 @@ fn result(view: &RolloutView) -> String {
         RolloutState::RolledBack if view.restart => {
             format!(
                 "{reason}\nrolled back: all servers have the old {} again",
-                view.changed_alone().unwrap_or("settings")
+                view.settings_only_change().unwrap_or("settings")
             )
         }
         RolloutState::RolledBack => {
@@ -444,8 +452,8 @@ fn result(view: &RolloutView) -> String {
 }
 
 /// Warns of a rollout that users will not see. The wait reports a daemon that does not answer.
-async fn tell_why_unseen(caller: &Caller, group: &GroupName) {
-    let Ok(groups) = caller.client.groups().await else { return };
+async fn tell_why_unseen(context: &ClientContext, group: &GroupName) {
+    let Ok(groups) = context.client.groups().await else { return };
     if groups.iter().any(|view| view.name == group.as_str() && view.maintenance().is_some()) {
         tell_line(&format!(
             "warning: {group} stays in maintenance after this rollout, until: baton group maintenance {group} --end"
@@ -455,24 +463,24 @@ async fn tell_why_unseen(caller: &Caller, group: &GroupName) {
 
 /// Waits for the end of a rollout that this command has started, or says how to wait for it later.
 pub async fn follow(
-    caller: &Caller,
+    context: &ClientContext,
     format: Format,
     group: &GroupName,
     started: Accepted,
     no_wait: bool,
     timeout: Duration,
-) -> Outcome {
+) -> CommandResult {
     if format != Format::Json {
-        tell_why_unseen(caller, group).await;
+        tell_why_unseen(context, group).await;
     }
     if !no_wait {
-        return wait(caller, group, started.rollout, timeout).await;
+        return wait(context, group, started.rollout, timeout).await;
     }
     let words = format!(
         "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
     );
-    let which = baton_api::request::Which { id: started.rollout.clone() };
-    let version = caller.client.rollout(group, &which).await.ok().map(|rollout| rollout.version);
+    let which = baton_api::request::RolloutQuery { id: started.rollout.clone() };
+    let version = context.client.rollout(group, &which).await.ok().map(|rollout| rollout.version);
     done(format, json!({"rollout": started.rollout, "group": group, "version": version}), &words);
     Ok(Exit::Done)
 }

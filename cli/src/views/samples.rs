@@ -1,12 +1,12 @@
 //! States of a mesh, for the tests of several commands.
 
-use baton_api::view::{Overview, Status};
+use baton_api::view::{MeshStatus, Overview};
 use baton_node::monitor::rules::WithNotices as _;
 use serde_json::{Value, json};
 
 /// Returns an overview with the notices that follow from this status.
 pub fn overview(status: Value, servers: Value) -> Overview {
-    let status = serde_json::from_value::<Status>(status).unwrap().with_notices();
+    let status = serde_json::from_value::<MeshStatus>(status).unwrap().with_notices();
     Overview {
         status,
         servers: serde_json::from_value(servers).unwrap(),

@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::FetchRequest;
-use baton_api::view::{Fetch, Transfer, bytes};
+use baton_api::view::{FetchProgress, ReleaseTransferView, format_bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
 use crate::options::shared::Shared;
@@ -26,7 +26,7 @@ pub struct TransferView {
     /// Time of the next line; `None` if there are no lines.
     line_at: Option<Instant>,
     /// Looks of the last [`WINDOW`], the oldest first.
-    looks: VecDeque<(Instant, Transfer)>,
+    looks: VecDeque<(Instant, ReleaseTransferView)>,
     idle: Duration,
 }
 
@@ -37,7 +37,7 @@ impl TransferView {
         Self { bar, line_at, looks: VecDeque::new(), idle: Duration::ZERO }
     }
 
-    pub fn show(&mut self, transfer: &Transfer) {
+    pub fn show(&mut self, transfer: &ReleaseTransferView) {
         let now = Instant::now();
         match self.looks.back() {
             Some((_, last)) if last.bytes_received < transfer.bytes_received => {
@@ -73,8 +73,8 @@ impl Drop for TransferView {
 }
 
 /// Describes a transfer by what has changed in the time that has `passed`.
-fn in_words(before: &Transfer, now: &Transfer, passed: Duration) -> String {
-    let share = format!("{} of {}", bytes(now.bytes_have), bytes(now.bytes_total));
+fn in_words(before: &ReleaseTransferView, now: &ReleaseTransferView, passed: Duration) -> String {
+    let share = format!("{} of {}", format_bytes(now.bytes_have), format_bytes(now.bytes_total));
     let new = now.bytes_received.saturating_sub(before.bytes_received);
     let missing = now.bytes_total.saturating_sub(now.bytes_have);
     if new == 0 || passed.is_zero() {
@@ -91,7 +91,7 @@ fn in_words(before: &Transfer, now: &Transfer, passed: Duration) -> String {
     let left =
         HumanDuration(Duration::try_from_secs_f64(missing as f64 / rate).unwrap_or_default());
     let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
-    format!("{share}, {}/s from {peers}, {left} left", bytes(rate as u64))
+    format!("{share}, {}/s from {peers}, {left} left", format_bytes(rate as u64))
 }
 
 /// Pause between two requests for the release while it is being copied.
@@ -110,10 +110,10 @@ pub async fn fetch(
     shared: &Shared,
     request: &FetchRequest,
     timeout: Duration,
-) -> Result<(Transfer, PathBuf), Failed> {
+) -> Result<(ReleaseTransferView, PathBuf), CommandError> {
     let mut view = TransferView::new(shared.output);
     loop {
-        let Fetch { transfer, directory } = shared.client().fetch(request).await?;
+        let FetchProgress { transfer, directory } = shared.client().fetch(request).await?;
         if let Some(directory) = directory {
             return Ok((transfer, directory));
         }
@@ -126,7 +126,7 @@ pub async fn fetch(
                 "{} does not arrive: {cause}. To see which servers have it: baton release list",
                 request.release
             );
-            return Err(Failed { message, exit: Exit::TimedOut });
+            return Err(CommandError { message, exit: Exit::TimedOut });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -138,12 +138,12 @@ mod tests {
 
     #[test]
     fn only_peers_that_send_now_count() {
-        let with = |web1: u64, web2: u64| Transfer {
+        let with = |web1: u64, web2: u64| ReleaseTransferView {
             bytes_total: 100 << 20,
             bytes_have: (web1 + web2) << 20,
             bytes_received: (web1 + web2) << 20,
             senders: [("web1".to_owned(), web1), ("web2".to_owned(), web2)].into(),
-            ..Transfer::default()
+            ..ReleaseTransferView::default()
         };
         let words = in_words(&with(10, 4), &with(10, 10), WINDOW);
         assert_eq!(words, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use baton_api::view::{RolloutNode, RolloutState, RolloutView, named, span};
+use baton_api::view::{RolloutNode, RolloutState, RolloutView, format_duration, list_names};
 use baton_base::collect::CollectTree as _;
 use baton_rollout::cluster::blue_green::SwitchStep;
 
@@ -21,9 +21,11 @@ impl Turns {
     /// Returns the line for the servers that have arrived, once a turn is complete.
     pub fn line(&mut self, view: &RolloutView) -> Option<String> {
         let target = if view.back { view.previous.as_ref()? } else { &view.version };
-        let goal =
-            format!("{} {target}", if view.prepares() { "ready with" } else { "in service on" });
-        let has_arrived = |node: &&RolloutNode| match view.prepares() {
+        let goal = format!(
+            "{} {target}",
+            if view.is_before_switch() { "ready with" } else { "in service on" }
+        );
+        let has_arrived = |node: &&RolloutNode| match view.is_before_switch() {
             true => node.prepared,
             false => {
                 node.permit.is_none()
@@ -60,9 +62,9 @@ impl Turns {
         let left = view
             .seconds_left
             .filter(|_| goes_on)
-            .map(|left| format!(", about {} left", span(left)));
+            .map(|left| format!(", about {} left", format_duration(left)));
         self.told.extend(new.clone());
-        Some(format!("{} {goal}: {count} of {total}{}", named(&new), left.unwrap_or_default()))
+        Some(format!("{} {goal}: {count} of {total}{}", list_names(&new), left.unwrap_or_default()))
     }
 }
 

@@ -5,13 +5,13 @@ use baton_mesh::signed_header::SignedHeader;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failed;
+use crate::exit::CommandError;
 
 /// Random name of a job.
 pub type JobId = u64;
 
-/// Chunks that one [`Step::Offer`] may name.
-pub const OFFERED_MAX: usize = 1024;
+/// Chunks that one [`BuildJobRequest::Offer`] may name.
+pub const OFFERED_CHUNKS_MAX: usize = 1024;
 
 /// Server that builds for a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct BuildMessage {
 
 impl BuildMessage {
     /// Wraps a frame.
-    pub fn of(frame: &[u8]) -> Self {
+    pub fn from_frame(frame: &[u8]) -> Self {
         Self { frame: BASE64.encode(frame) }
     }
 
@@ -47,13 +47,13 @@ impl BuildMessage {
 
 /// Body of a [`BuildCall`](baton_rollout::cluster::build_request::SignedBuildRequest). Each can be repeated.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Step {
+pub enum BuildJobRequest {
     /// Asks which of these chunks are missing.
     Offer(Vec<ChunkHash>),
     /// Stores chunks.
     Put(Vec<serde_bytes::ByteBuf>),
     /// Starts a job, or finds the same one.
-    Submit(Submission),
+    Submit(BuildSubmission),
     /// Asks for the state of a job, and its output from this offset on.
     Watch(JobId, u64),
     /// Gives a job the signature that it awaits.
@@ -64,7 +64,7 @@ pub enum Step {
 
 /// Sources that a key wants to be built. It can name nothing on the server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Submission {
+pub struct BuildSubmission {
     /// Chunks of the list of the files.
     pub list: Vec<ChunkHash>,
     /// Service, instead of the one in `baton.toml`.
@@ -77,20 +77,20 @@ pub struct Submission {
     pub queues: bool,
 }
 
-/// Answer to a [`Step::Submit`].
+/// Answer to a [`BuildJobRequest::Submit`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Submitted {
+pub struct SubmitResponse {
     /// Job that does the work.
     pub id: JobId,
     /// Whether an earlier command has started it.
     pub is_repeated: bool,
 }
 
-/// Answer to a [`Step::Watch`].
+/// Answer to a [`BuildJobRequest::Watch`].
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Progress {
+pub struct BuildJobProgress {
     /// New output.
-    pub lines: Vec<Line>,
+    pub lines: Vec<BuildOutputLine>,
     /// Offset of the next line.
     pub next: u64,
     /// State after these lines.
@@ -99,7 +99,7 @@ pub struct Progress {
 
 /// Line of a job's output.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Line {
+pub enum BuildOutputLine {
     /// For standard output, if a person reads it.
     Output(String),
     /// For standard error.
@@ -116,5 +116,5 @@ pub enum JobState {
     /// The job has started the rollout with this id. For a key on another machine, it has made the release with this id.
     Done(String),
     /// The job has failed, or was canceled.
-    Failed(Failed),
+    Failed(CommandError),
 }

@@ -3,7 +3,7 @@
 //! Members of all versions must store the same words for a refusal or a pause, so these texts keep the first names of commands. Those
 //! still work, but no help lists them.
 
-const RENAMED: &[(&str, &str)] = &[
+const REPLACEMENTS: &[(&str, &str)] = &[
     ("baton credential", "baton key"),
     ("baton nodes ", "baton server "),
     ("baton permits`", "baton permit list`"),
@@ -25,8 +25,8 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 /// Returns the text as people get it.
-pub fn with_todays_names(text: impl ToString) -> String {
-    RENAMED.iter().fold(text.to_string(), |text, (old, new)| text.replace(old, new))
+pub fn with_current_names(text: impl ToString) -> String {
+    REPLACEMENTS.iter().fold(text.to_string(), |text, (old, new)| text.replace(old, new))
 }
 
 #[cfg(test)]
@@ -36,8 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_advises_commands_that_the_help_lists() {
-        let text = with_todays_names(CommandRejection::NoOperator("--group web".to_owned()));
+    fn rejection_suggests_current_command_names() {
+        let text = with_current_names(CommandRejection::NoOperator("--group web".to_owned()));
         assert!(
             text.contains("(baton key new NAME --group web) and store it here (baton key use)"),
             "{text}"

@@ -43,14 +43,14 @@ impl DocumentRequest {
             replaces,
             dry_run: true,
             without_key: false,
-            person: crate::caller::person(),
+            person: crate::context::user_name(),
         }
     }
 }
 
 impl SettingsView {
     /// Returns the settings for which a server is prepared.
-    pub fn for_preparation(document: &GroupDocument) -> Self {
+    pub fn for_provisioning(document: &GroupDocument) -> Self {
         Self {
             port: document.port,
             kind: document.kind,

@@ -33,7 +33,7 @@ pub enum Exit {
 
 impl Exit {
     /// Returns the code with which another baton has ended.
-    pub fn of(status: ExitStatus) -> Self {
+    pub fn from_status(status: ExitStatus) -> Self {
         let all = [
             Self::Done,
             Self::Refused,
@@ -56,21 +56,21 @@ impl From<Exit> for ExitCode {
 }
 
 /// Returns the exit code of a command that baton has run, as a shell would.
-pub fn code_of(status: ExitStatus) -> ExitCode {
+pub fn shell_exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1).into()
 }
 
 /// Error message with its exit code.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Failed {
+pub struct CommandError {
     /// Message that says what is wrong, and what to do.
     pub message: String,
     /// Exit code of the command.
     pub exit: Exit,
 }
 
-impl Failed {
+impl CommandError {
     /// Fills in the group where the advice of a stored refusal leaves it open.
     #[must_use]
     pub fn in_group(self, group: impl std::fmt::Display) -> Self {
@@ -92,4 +92,4 @@ impl Failed {
 }
 
 /// Result of a command.
-pub type Outcome = Result<Exit, Failed>;
+pub type CommandResult = Result<Exit, CommandError>;

@@ -6,18 +6,18 @@ use baton_protocol::node::Node;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
-use super::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView};
-use crate::wall_clock::since_1970;
+use super::view::{self, AuditView, GroupView, NodeView, PastRolloutView, ReleaseView};
+use crate::wall_clock::unix_time;
 
 /// Version of the archive's layout.
-pub const VERSION: u32 = 1;
+pub const ARCHIVE_VERSION: u32 = 1;
 
 /// Mesh at one moment, as a daemon hands it out for an archive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Export {
     /// Description for people and their tools.
-    pub index: Index,
+    pub index: ArchiveIndex,
     /// Replicated state as the daemon stores it, in Base64.
     pub state: String,
     /// Ids of the releases that a group runs, rolls out or can go back to.
@@ -27,7 +27,8 @@ pub struct Export {
 /// Description of the mesh in an archive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Index {
+#[cfg_attr(feature = "schemas", schemars(rename = "Index"))]
+pub struct ArchiveIndex {
     /// Version of the archive's layout.
     pub archive_version: u32,
     /// Time of the export, in seconds since 1970.
@@ -39,7 +40,7 @@ pub struct Index {
     /// Groups with their policies.
     pub groups: Vec<GroupView>,
     /// Last rollouts of each group, the latest first.
-    pub history: Vec<PastRollout>,
+    pub history: Vec<PastRolloutView>,
     /// Audit log, the oldest entry first.
     pub audit: Vec<AuditView>,
     /// Releases that the mesh knows. The archive has the files of those that are kept.
@@ -48,23 +49,23 @@ pub struct Index {
 
 impl Export {
     /// Returns the mesh as this node has it.
-    pub fn of(this: &Node, now: Instant) -> Self {
-        let (cluster, state) = (this.cluster(), codec::encode(this.cluster()));
+    pub fn from_node(node: &Node, now: Instant) -> Self {
+        let (cluster, state) = (node.cluster(), codec::encode(node.cluster()));
         let kept = cluster.groups().values().flat_map(|group| group.retained_releases());
-        let index = Index {
-            archive_version: VERSION,
-            exported_at: since_1970().as_secs(),
+        let index = ArchiveIndex {
+            archive_version: ARCHIVE_VERSION,
+            exported_at: unix_time().as_secs(),
             state_blake3: blake3::hash(&state).to_string(),
-            nodes: view::nodes(this),
-            groups: view::groups(this, now),
+            nodes: view::nodes(node),
+            groups: view::groups(node, now),
             history: cluster
                 .groups()
                 .keys()
-                .filter_map(|name| view::past_rollouts(this, name))
+                .filter_map(|name| view::past_rollouts(node, name))
                 .flatten()
                 .collect(),
-            audit: view::audit(this),
-            releases: view::releases(this),
+            audit: view::audit(node),
+            releases: view::releases(node),
         };
         Self { index, state: BASE64.encode(&state), kept: kept.map(|id| id.to_string()).collect() }
     }

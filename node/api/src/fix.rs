@@ -26,7 +26,7 @@ macro_rules! commands {
             $(
                 #[doc = concat!("Returns `", $template, "`.")]
                 pub fn $name($($field: impl Display),*) -> Self {
-                    Self::filled($template, &[$((concat!("{", stringify!($field), "}"), $field.to_string())),*])
+                    Self::from_template($template, &[$((concat!("{", stringify!($field), "}"), $field.to_string())),*])
                 }
             )*
         }
@@ -81,35 +81,35 @@ commands! {
 /// Place from which a person types commands. The default is a shell on a server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Reader {
+pub struct ShellContext {
     /// Options with which baton reaches the mesh.
     pub options: Vec<String>,
     /// Ways to the servers whose logins a laptop knows.
-    pub servers: BTreeMap<String, Route>,
+    pub servers: BTreeMap<String, SshRoute>,
     /// On a laptop: `USER@` or nothing, which stands before the name of any other server.
     pub user: Option<String>,
 }
 
 /// Way from a laptop to one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Route {
+pub struct SshRoute {
     /// Options of baton.
     pub options: Vec<String>,
     /// Arguments of `ssh`, the destination last.
     pub ssh: Vec<String>,
 }
 
-impl Reader {
-    fn route_to(&self, server: &str) -> Option<Route> {
+impl ShellContext {
+    fn route_to(&self, server: &str) -> Option<SshRoute> {
         self.servers.get(server).cloned().or_else(|| {
             let login = format!("{}{server}", self.user.as_ref()?);
-            Some(Route { options: vec!["--ssh".to_owned(), login.clone()], ssh: vec![login] })
+            Some(SshRoute { options: vec!["--ssh".to_owned(), login.clone()], ssh: vec![login] })
         })
     }
 }
 
 impl Fix {
-    fn filled(template: &str, values: &[(&str, String)]) -> Self {
+    fn from_template(template: &str, values: &[(&str, String)]) -> Self {
         let fill = |word: &str| match values.iter().find(|(name, _)| word.contains(name)) {
             Some((name, value)) => word.replace(name, value),
             None => word.to_owned(),
@@ -118,13 +118,13 @@ impl Fix {
     }
 
     /// Returns a command that stands in a stored text, and that the parser of the command line has accepted.
-    pub fn decoded(words: &[&str]) -> Self {
-        Self { command: words.iter().map(ToString::to_string).collect(), ..Self::default() }
+    pub fn from_args(args: &[&str]) -> Self {
+        Self { command: args.iter().map(ToString::to_string).collect(), ..Self::default() }
     }
 
     /// Returns a step for which there is no command.
-    pub fn manual(what: impl Display) -> Self {
-        Self::default().hint(what)
+    pub fn manual(instruction: impl Display) -> Self {
+        Self::default().hint(instruction)
     }
 
     /// Says when or why to run the command.
@@ -141,57 +141,59 @@ impl Fix {
 
     /// Adds options that a person has given earlier.
     #[must_use]
-    pub fn with(mut self, options: impl IntoIterator<Item = String>) -> Self {
+    pub fn with_options(mut self, options: impl IntoIterator<Item = String>) -> Self {
         self.command.extend(options);
         self
     }
 
     /// Returns the words before the command, and the command for the reader's shell. Either may be empty.
-    pub fn parts(&self, reader: &Reader) -> (String, String) {
+    pub fn parts(&self, shell: &ShellContext) -> (String, String) {
         let route = self
             .server
             .as_ref()
             .filter(|_| !self.command.is_empty())
-            .and_then(|server| reader.route_to(server));
-        let place =
+            .and_then(|server| shell.route_to(server));
+        let location =
             self.server.as_ref().filter(|_| route.is_none()).map(|server| format!("on {server}"));
-        let lead = Vec::from_iter(self.hint.clone().into_iter().chain(place)).join(", ");
+        let lead = Vec::from_iter(self.hint.clone().into_iter().chain(location)).join(", ");
         let command = match (self.command.split_first(), &route) {
-            (Some((program, arguments)), route) if program == "baton" => {
-                let options = route.as_ref().map_or(&reader.options, |route| &route.options);
-                shell_line([program].into_iter().chain(options).chain(arguments))
+            (Some((executable, arguments)), route) if executable == "baton" => {
+                let options = route.as_ref().map_or(&shell.options, |route| &route.options);
+                shell_join([executable].into_iter().chain(options).chain(arguments))
             }
-            (_, Some(Route { ssh, .. })) => {
+            (_, Some(SshRoute { ssh, .. })) => {
                 let sudo = if ssh.last().is_some_and(|login| login.starts_with("root@")) {
                     ""
                 } else {
                     " sudo"
                 };
                 // Two shells read these words.
-                let words = Vec::from_iter(self.command.iter().map(|word| shell_word(word)));
-                format!("ssh -t {}{sudo} {}", shell_line(ssh), shell_line(&words))
+                let args = Vec::from_iter(self.command.iter().map(|word| shell_quote(word)));
+                format!("ssh -t {}{sudo} {}", shell_join(ssh), shell_join(&args))
             }
-            (_, None) => shell_line(&self.command),
+            (_, None) => shell_join(&self.command),
         };
         (lead, command)
     }
 
     /// Returns the step in one line, which ends with its command.
-    pub fn to_text(&self, reader: &Reader) -> String {
-        match self.parts(reader) {
+    pub fn to_text(&self, shell: &ShellContext) -> String {
+        match self.parts(shell) {
             (lead, command) if lead.is_empty() || command.is_empty() => lead + &command,
             (lead, command) => format!("{lead}: {command}"),
         }
     }
 }
 
-fn shell_line<'a>(words: impl IntoIterator<Item = &'a String>) -> String {
-    Vec::from_iter(words.into_iter().map(|word| shell_word(word))).join(" ")
+fn shell_join<'a>(args: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(args.into_iter().map(|word| shell_quote(word))).join(" ")
 }
 
-fn shell_word(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     match !word.is_empty()
-        && word.chars().all(|sign| sign.is_alphanumeric() || "@%+=:,./_-".contains(sign))
+        && word
+            .chars()
+            .all(|character| character.is_alphanumeric() || "@%+=:,./_-".contains(character))
     {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
@@ -202,21 +204,21 @@ fn shell_word(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn laptop() -> Reader {
-        let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-        let route = Route {
-            options: words("--mesh staging --ssh web1"),
-            ssh: words("-p 2222 root@10.0.0.1"),
+    fn laptop() -> ShellContext {
+        let args = |line: &str| line.split(' ').map(str::to_owned).collect();
+        let route = SshRoute {
+            options: args("--mesh staging --ssh web1"),
+            ssh: args("-p 2222 root@10.0.0.1"),
         };
-        Reader {
-            options: words("--mesh staging"),
+        ShellContext {
+            options: args("--mesh staging"),
             servers: [("web1".to_owned(), route)].into(),
             user: Some("dev@".to_owned()),
         }
     }
 
     #[test]
-    fn a_command_is_printed_for_its_reader() {
+    fn command_is_rendered_for_a_server_or_a_laptop() {
         for (fix, on_server, on_laptop) in [
             (Fix::restart("web"), "baton restart -g web", "baton --mesh staging restart -g web"),
             (
@@ -236,19 +238,19 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                [fix.to_text(&Reader::default()), fix.to_text(&laptop())],
+                [fix.to_text(&ShellContext::default()), fix.to_text(&laptop())],
                 [on_server, on_laptop]
             );
         }
     }
 
     #[test]
-    fn a_name_from_another_server_stays_one_word_in_both_shells() {
+    fn untrusted_name_stays_one_argument_in_local_and_remote_shell() {
         let name = "a b'; echo $HOME";
         let line = Fix::start_unit(name).on("web2").to_text(&laptop());
         let script =
             format!(r#"sudo() {{ printf %s "$3"; }}; ssh() {{ shift 2; eval "$*"; }}; {line}"#);
-        let ended = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        assert_eq!(ended.stdout, name.as_bytes());
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(output.stdout, name.as_bytes());
     }
 }

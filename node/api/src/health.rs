@@ -36,14 +36,14 @@ pub struct NodeHealth {
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
     /// Members that accept no new connection from this node.
-    pub unreachable: Vec<Unreachable>,
+    pub unreachable: Vec<UnreachableMember>,
     /// Services of this node that are not ready.
     pub services: Vec<ServiceProblem>,
     /// Problems of the load balancer beside this node.
     pub balancer: Vec<BalancerProblem>,
     /// Lines in the configuration of that balancer which work against baton.
     #[serde(default)]
-    pub remarks: Vec<BalancerRemark>,
+    pub remarks: Vec<BalancerWarning>,
     /// Sources that this node follows.
     #[serde(default)]
     pub followers: Vec<FollowerState>,
@@ -148,7 +148,7 @@ pub struct Disk {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct VariablesProblem {
     /// Consequence.
-    pub gravity: Gravity,
+    pub gravity: VariablesSeverity,
     /// File, line and variable, with the remedy. It has no value.
     pub text: String,
 }
@@ -157,7 +157,8 @@ pub struct VariablesProblem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Gravity {
+#[cfg_attr(feature = "schemas", schemars(rename = "Gravity"))]
+pub enum VariablesSeverity {
     /// The service cannot start.
     Fatal,
     /// The service does not get a variable.
@@ -197,7 +198,8 @@ pub struct BalancerProblem {
 /// Line in the configuration of a load balancer that works against baton.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct BalancerRemark {
+#[cfg_attr(feature = "schemas", schemars(rename = "BalancerRemark"))]
+pub struct BalancerWarning {
     /// Name of the group.
     pub group: String,
     /// Sentence that names the line.
@@ -258,7 +260,8 @@ pub enum BalancerFault {
 /// Member that accepts no new connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Unreachable {
+#[cfg_attr(feature = "schemas", schemars(rename = "Unreachable"))]
+pub struct UnreachableMember {
     /// Name of the member.
     pub node: String,
     /// First address of the member, as `host:port`.

@@ -12,33 +12,33 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
 /// Bytes of an answer that are read.
-const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Time limit for a connection, with its handshake.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limits for a whole download, and for a pause in it.
-const DOWNLOADED_WITHIN: Duration = Duration::from_secs(900);
-const SILENT_AT_MOST: Duration = Duration::from_secs(60);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(900);
+const DOWNLOAD_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Directory of the system's certificates. A file that a variable names adds to them.
-const CERTIFICATES: &str = "/etc/ssl/certs";
+const SYSTEM_CERTIFICATE_DIR: &str = "/etc/ssl/certs";
 
 /// Returns the first of these variables of the environment that is not empty.
-fn variable(names: &[&str]) -> Option<String> {
+fn first_env_var(names: &[&str]) -> Option<String> {
     names.iter().filter_map(|name| std::env::var(name).ok()).find(|value| !value.is_empty())
 }
 
 /// Returns the proxies of the environment, by the rules of curl: lower case comes first, and `HTTP_PROXY` does not count.
 fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
-    let exceptions = variable(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
+    let exceptions = first_env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
     if exceptions.trim() == "*" {
         return Ok(Vec::new());
     }
     let proxies = [
-        variable(&["http_proxy"]).map(Proxy::http),
-        variable(&["https_proxy", "HTTPS_PROXY"]).map(Proxy::https),
-        variable(&["all_proxy", "ALL_PROXY"]).map(Proxy::all),
+        first_env_var(&["http_proxy"]).map(Proxy::http),
+        first_env_var(&["https_proxy", "HTTPS_PROXY"]).map(Proxy::https),
+        first_env_var(&["all_proxy", "ALL_PROXY"]).map(Proxy::all),
     ];
     proxies
         .into_iter()
@@ -49,9 +49,10 @@ fn proxies() -> Result<Vec<Proxy>, reqwest::Error> {
 
 /// Returns the certificates that this machine trusts. They are read each time, so that a new one needs no restart of the daemon.
 pub fn trusted_certificates() -> Vec<CertificateDer<'static>> {
-    let found = match variable(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
+    let found = match first_env_var(&["CURL_CA_BUNDLE", "SSL_CERT_FILE"]) {
         Some(file) => {
-            let directory = variable(&["SSL_CERT_DIR"]).unwrap_or_else(|| CERTIFICATES.to_owned());
+            let directory = first_env_var(&["SSL_CERT_DIR"])
+                .unwrap_or_else(|| SYSTEM_CERTIFICATE_DIR.to_owned());
             let directory = Some(Path::new(&directory)).filter(|it| it.is_dir());
             rustls_native_certs::load_certs_from_paths(Some(Path::new(&file)), directory)
         }
@@ -72,51 +73,58 @@ pub fn builder() -> Result<ClientBuilder, String> {
     let tls =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let proxies =
-        proxies().map_err(|error| format!("the address of the proxy: {}", reason(error)))?;
+    let proxies = proxies()
+        .map_err(|error| format!("the address of the proxy: {}", describe_error(error)))?;
     Ok(proxies
         .into_iter()
         .fold(Client::builder().no_proxy(), ClientBuilder::proxy)
         .tls_backend_preconfigured(tls.with_root_certificates(roots).with_no_client_auth())
         .user_agent("baton")
         .redirect(Policy::none())
-        .connect_timeout(CONNECTED_WITHIN))
+        .connect_timeout(CONNECT_TIMEOUT))
 }
 
 /// Returns a client with the settings of [`builder`].
 pub fn client() -> Result<Client, String> {
-    builder()?.build().map_err(reason)
+    builder()?.build().map_err(describe_error)
 }
 
 /// Reads the body of an answer.
-pub async fn text(mut answer: Response) -> Result<String, String> {
+pub async fn read_text(mut response: Response) -> Result<String, String> {
     let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(reason)? {
-        body.extend(piece);
-        if body.len() > ANSWER_BYTES_MAX {
-            return Err(format!("the answer has more than {ANSWER_BYTES_MAX} bytes"));
+    while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
+        body.extend(chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(format!("the answer has more than {RESPONSE_BYTES_MAX} bytes"));
         }
     }
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Writes a public file to `to`. Follows redirects, but none from HTTPS to HTTP.
+/// Writes a public file to `writer`. Follows redirects, but none from HTTPS to HTTP.
 pub async fn download(
     url: &str,
-    mut to: impl std::io::Write,
+    mut writer: impl std::io::Write,
     bytes_max: u64,
 ) -> Result<(), String> {
     let client = builder()?.redirect(Policy::default()).https_only(url.starts_with("https:"));
-    let client =
-        client.timeout(DOWNLOADED_WITHIN).read_timeout(SILENT_AT_MOST).build().map_err(reason)?;
-    let mut answer =
-        client.get(url).send().await.and_then(Response::error_for_status).map_err(reason)?;
-    let mut room = bytes_max;
-    while let Some(piece) = answer.chunk().await.map_err(reason)? {
-        room = room
-            .checked_sub(piece.len() as u64)
+    let client = client
+        .timeout(DOWNLOAD_TIMEOUT)
+        .read_timeout(DOWNLOAD_READ_TIMEOUT)
+        .build()
+        .map_err(describe_error)?;
+    let mut response = client
+        .get(url)
+        .send()
+        .await
+        .and_then(Response::error_for_status)
+        .map_err(describe_error)?;
+    let mut remaining = bytes_max;
+    while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
+        remaining = remaining
+            .checked_sub(chunk.len() as u64)
             .ok_or_else(|| format!("it has more than {bytes_max} bytes"))?;
-        to.write_all(&piece).map_err(|error| error.to_string())?;
+        writer.write_all(&chunk).map_err(|error| error.to_string())?;
     }
     Ok(())
 }
@@ -131,13 +139,13 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Says why a request has failed. Of its address, this names only the host: the rest may be a secret, and the reason is public.
-pub fn reason(error: reqwest::Error) -> String {
+pub fn describe_error(error: reqwest::Error) -> String {
     let host = error.url().and_then(|url| url.host_str()).map(|host| format!("{host}: "));
-    format!("{}{}", host.unwrap_or_default(), cause(&error.without_url()))
+    format!("{}{}", host.unwrap_or_default(), root_cause(&error.without_url()))
 }
 
 /// Returns the innermost cause of an error, with advice if it is about a certificate.
-pub fn cause(mut error: &dyn Error) -> String {
+pub fn root_cause(mut error: &dyn Error) -> String {
     while let Some(next) = error.source() {
         error = next;
     }
@@ -161,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_named_in_seconds_or_by_a_date() {
+    fn retry_after_accepts_seconds_or_a_date() {
         let pause =
             |text: &str| retry_after(&HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]));
         assert_eq!(pause("30"), Some(Duration::from_secs(30)));
@@ -171,10 +179,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_names_the_host_and_the_cause_but_no_secret_of_the_address() {
-        let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    async fn error_names_host_and_cause_but_no_secret_from_the_url() {
+        let closed_address =
+            std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let client = builder().unwrap().no_proxy().build().unwrap();
-        let failed = client.get(format!("http://user:sesame@{nobody}/hooks/XXXX")).send().await;
-        assert_eq!(reason(failed.unwrap_err()), "127.0.0.1: Connection refused (os error 111)");
+        let failed =
+            client.get(format!("http://user:sesame@{closed_address}/hooks/XXXX")).send().await;
+        assert_eq!(
+            describe_error(failed.unwrap_err()),
+            "127.0.0.1: Connection refused (os error 111)"
+        );
     }
 }

@@ -3,31 +3,31 @@
 //! This crate needs nothing that only Linux has, so that the client can run on a laptop.
 //!
 //! * `routes`: the table of all calls; [`client`]: makes them
-//! * [`request`], [`remote_request`], [`build_job`]: their bodies; [`problem`]: their errors
-//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers; [`finding`], [`fix`]: the list of problems
-//! * [`caller`], [`exit`], [`text`], [`wall_clock`]: what the work of every command needs; [`systemctl`], [`http_client`]: calls to systemd and to the web
+//! * [`request`], [`remote_request`], [`build_job`]: their bodies; [`error`]: their errors
+//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers; [`problems`], [`fix`]: the list of problems
+//! * [`context`], [`exit`], [`text`], [`wall_clock`]: what the work of every command needs; [`systemctl`], [`http_client`]: calls to systemd and to the web
 
 pub mod balancer_kind;
 pub mod build_job;
-pub mod caller;
 pub mod client;
 mod command_names;
+pub mod context;
 pub mod document;
 pub mod environment;
+pub mod error;
 pub mod exit;
 pub mod export;
-pub mod finding;
-mod first_forms;
 pub mod fix;
 pub mod health;
 pub mod http_client;
+mod leader_query;
+mod legacy_requests;
 pub mod monitoring;
-pub mod needs;
 pub mod output;
-pub mod problem;
-mod question;
+pub mod problems;
 pub mod remote_request;
 pub mod request;
+pub mod requirements;
 pub mod routes;
 pub mod settings;
 pub mod systemctl;
@@ -35,5 +35,5 @@ pub mod text;
 pub mod view;
 pub mod wall_clock;
 
-pub use command_names::with_todays_names;
-pub use question::Question;
+pub use command_names::with_current_names;
+pub use leader_query::LeaderQuery;

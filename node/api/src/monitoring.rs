@@ -15,7 +15,7 @@ pub struct EventId(pub u64);
 
 impl EventId {
     /// Returns when this node has found the event.
-    pub fn found_at(self) -> UnixTime {
+    pub fn detected_at(self) -> UnixTime {
         UnixTime(self.0 / 1_000)
     }
 }
@@ -40,7 +40,8 @@ pub struct NumberedEvent {
 /// Result of a test of one destination.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Trial {
+#[cfg_attr(feature = "schemas", schemars(rename = "Trial"))]
+pub struct NotificationTestResult {
     /// Name of the destination.
     pub destination: String,
     /// Reason why the message was not delivered.
@@ -50,7 +51,8 @@ pub struct Trial {
 /// Link that signs a person in.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Link {
+#[cfg_attr(feature = "schemas", schemars(rename = "Link"))]
+pub struct SignInLink {
     /// Address on which the node serves the page.
     pub address: SocketAddr,
     /// Secret that works once: /#sign-in=CODE

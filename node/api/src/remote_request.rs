@@ -10,7 +10,7 @@ use crate::output::OutputQuery;
 
 /// Answer to the offer of a release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Offered {
+pub enum OfferResponse {
     /// The mesh has this release, or another one of the same version and commit. Nothing is to be uploaded.
     Known {
         /// Release that the mesh has.
@@ -38,7 +38,7 @@ pub struct DraftRequest {
 
 /// Order to sign.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Draft {
+pub struct CommandDraft {
     /// Encoded [`CommandEnvelope`](baton_rollout::cluster::signed_command::CommandEnvelope).
     pub statement: Vec<u8>,
     /// Header of the release that the order names, as its publisher has signed it.

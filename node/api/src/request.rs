@@ -13,13 +13,14 @@ use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::cluster::policy::PolicyChange;
 use serde::{Deserialize, Serialize};
 
-use super::first_forms;
+use super::legacy_requests;
 use super::monitoring::EventId;
 
 /// Request without parameters of its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct ByPerson {
+#[cfg_attr(feature = "schemas", schemars(rename = "ByPerson"))]
+pub struct AdminRequest {
     /// Person who acts.
     pub person: String,
 }
@@ -52,7 +53,7 @@ pub struct DeployRequest {
     /// Version or id of the release.
     pub release: String,
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
-    #[serde(default, alias = "back", deserialize_with = "first_forms::direction")]
+    #[serde(default, alias = "back", deserialize_with = "legacy_requests::direction")]
     pub direction: RolloutDirection,
     /// Id of a rollout, such as `r7`. The request is refused unless that is the group's last rollout. `r0` stands for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,7 +159,8 @@ pub struct TakeoverRequest {
 /// Request to steer the rollout of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct OrderRequest {
+#[cfg_attr(feature = "schemas", schemars(rename = "OrderRequest"))]
+pub struct RolloutCommandRequest {
     /// Order to carry out.
     pub order: RolloutOperation,
     /// Person who acts.
@@ -289,7 +291,8 @@ pub struct Accepted {
 /// Query that chooses a rollout of a group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Which {
+#[cfg_attr(feature = "schemas", schemars(rename = "Which"))]
+pub struct RolloutQuery {
     /// Id of the rollout. Without it the latest one is meant.
     pub id: Option<String>,
 }
@@ -297,7 +300,8 @@ pub struct Which {
 /// Query for the log of a service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Lines {
+#[cfg_attr(feature = "schemas", schemars(rename = "Lines"))]
+pub struct LogTailQuery {
     /// Number of lines; by default 50.
     pub lines: Option<u32>,
 }
@@ -305,7 +309,8 @@ pub struct Lines {
 /// Query that chooses events.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct After {
+#[cfg_attr(feature = "schemas", schemars(rename = "After"))]
+pub struct EventsQuery {
     /// Id of the last event that the client has. With 0, it gets all that the node has kept.
     pub after: Option<EventId>,
 }

@@ -1,4 +1,4 @@
-//! Table of all calls. The daemon serves from it, and each call is a method of the [`Client`].
+//! Table of all calls. The daemon serves from it, and each call is a method of the [`ApiClient`].
 //!
 //! To add a call, write its line here, and name its handler in `server/routes.rs`.
 
@@ -14,38 +14,40 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::build_job::{BuildMessage, BuilderView};
-use super::client::Client;
+use super::client::ApiClient;
 use super::document::{DocumentRequest, DocumentView};
 use super::environment::ServiceEnvironment;
 use super::export::Export;
 use super::health::MeshHealth;
-use super::monitoring::{Link, NumberedEvent, Trial};
-use super::needs::{Lacking, NeedsRequest};
+use super::monitoring::{NotificationTestResult, NumberedEvent, SignInLink};
 use super::output::{OutputPage, OutputQuery};
 use super::remote_request::{
-    Draft, DraftRequest, LogSources, Offered, RemoteOutputRequest, RemotePlanRequest,
+    CommandDraft, DraftRequest, LogSources, OfferResponse, RemoteOutputRequest, RemotePlanRequest,
 };
 use super::request::{
-    Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
-    GroupRequest, LimitsRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest,
-    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, SuspensionRequest,
-    TakeoverRequest, TaskRequest, TokenRequest, Which, WorkReport,
+    Accepted, ActionRequest, AdminRequest, CredentialRequest, DeployRequest, EventsQuery,
+    FetchRequest, GroupRequest, LimitsRequest, LogTailQuery, MaintenanceRequest, OverrideRequest,
+    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, RolloutCommandRequest,
+    RolloutQuery, SeedRequest, SuspensionRequest, TakeoverRequest, TaskRequest, TokenRequest,
+    WorkReport,
 };
+use super::requirements::{MissingRequirements, RequirementsRequest};
 use super::settings::{
-    BalancerSetup, Builds, DefinitionRequest, Effects, LinesRequest, SettingsChanged,
-    SettingsRequest, VariableView,
+    BalancerSetup, BuildHistory, DefinitionRequest, SettingsChangeResponse, SettingsEffects,
+    SettingsRequest, SnippetsRequest, VariableView,
 };
 use super::view::{
-    AuditView, BalancerView, CredentialView, Deployers, Fetch, GateView, GroupView, JobView,
-    MaintenanceView, NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, Roles,
-    RolloutView, SeedView, SeededView, ServerData, SiteView, Status, TokenView, Transfer,
+    AuditView, BalancerView, CredentialView, Deployers, FetchProgress, GateView, GroupView,
+    JobView, MaintenanceView, MeshStatus, NodeView, Overview, PastRolloutView, PermitView,
+    ReleaseTransferView, ReleaseView, RolloutPlan, RolloutView, SeedProgress, SeedResult,
+    ServerData, ServerRoles, SiteView, TokenView,
 };
-use crate::exit::Failed;
+use crate::exit::CommandError;
 
 pub(crate) type Decode<T> = fn(&[u8]) -> serde_json::Result<T>;
 
 /// Call of the API. `Input` is the query of a GET request, and the body of any other.
-pub struct Route<Input, Answer> {
+pub struct ApiRoute<Input, Answer> {
     /// Method of the request.
     pub method: Method,
     /// Path, with its parameters in braces.
@@ -57,7 +59,7 @@ pub struct Route<Input, Answer> {
     input: PhantomData<fn(Input)>,
 }
 
-impl<Input, Answer> Route<Input, Answer> {
+impl<Input, Answer> ApiRoute<Input, Answer> {
     fn new(method: Method, path: &'static str, summary: &'static str) -> Self
     where
         Answer: DeserializeOwned,
@@ -72,8 +74,8 @@ impl<Input, Answer> Route<Input, Answer> {
     }
 
     /// Returns whether a second call has no further effect, so that a client may repeat one that got no answer.
-    pub fn is_repeatable(&self) -> bool {
-        let harmless = [
+    pub fn is_idempotent(&self) -> bool {
+        let idempotent = [
             fetch().path,
             plan().path,
             seed().path,
@@ -82,7 +84,7 @@ impl<Input, Answer> Route<Input, Answer> {
             build_variables().path,
             service_variables().path,
         ];
-        self.method == Method::GET || harmless.contains(&self.path)
+        self.method == Method::GET || idempotent.contains(&self.path)
     }
 }
 
@@ -93,14 +95,14 @@ macro_rules! routes {
             #[doc = $summary]
             #[allow(unused_parens)] // without an input, they are its type
             #[inline(never)]
-            pub fn $name() -> Route<($($input)?), $answer> {
-                Route::new(Method::$method, $path, $summary)
+            pub fn $name() -> ApiRoute<($($input)?), $answer> {
+                ApiRoute::new(Method::$method, $path, $summary)
             }
         )*
 
-        impl Client {$(
+        impl ApiClient {$(
             #[doc = $summary]
-            pub async fn $name(&self, $($part: &impl Display,)* $(input: &$input)?) -> Result<$answer, Failed> {
+            pub async fn $name(&self, $($part: &impl Display,)* $(input: &$input)?) -> Result<$answer, CommandError> {
                 #[allow(clippy::useless_format)] // most paths have no parameters
                 let path = format!($path, $($part = $part),*);
                 self.call($name(), &path, routes!(@input $(input $input)?)).await
@@ -115,11 +117,11 @@ routes! {
     "Describe this API"
     GET "/v1/openapi.json" openapi() -> serde_json::Value;
     "Show the mesh and its groups"
-    GET "/v1/status" status() -> Status;
+    GET "/v1/status" status() -> MeshStatus;
     "Show the mesh with all servers and its recent past"
     GET "/v1/overview" overview() -> Overview;
     "List the latest events"
-    GET "/v1/events" events() with After -> Vec<NumberedEvent>;
+    GET "/v1/events" events() with EventsQuery -> Vec<NumberedEvent>;
     "List the members"
     GET "/v1/nodes" nodes() -> Vec<NodeView>;
     "List the groups"
@@ -131,11 +133,11 @@ routes! {
     "List the open permits"
     GET "/v1/permits" permits() -> Vec<PermitView>;
     "Show how much of each release is here"
-    GET "/v1/transfers" transfers() -> Vec<Transfer>;
+    GET "/v1/transfers" transfers() -> Vec<ReleaseTransferView>;
     "Fetch a release to this server"
-    POST "/v1/transfers" fetch() with FetchRequest -> Fetch;
+    POST "/v1/transfers" fetch() with FetchRequest -> FetchProgress;
     "Begin to check and repair the releases here"
-    POST "/v1/scrub" scrub() -> Vec<Transfer>;
+    POST "/v1/scrub" scrub() -> Vec<ReleaseTransferView>;
     "Show the audit log"
     GET "/v1/audit" audit() -> Vec<AuditView>;
     "Show the mesh as an archive has it"
@@ -147,9 +149,9 @@ routes! {
     "Show a group as its balancer needs it"
     GET "/v1/balancers/{group}" balancer(group) -> BalancerView;
     "Show a rollout"
-    GET "/v1/rollouts/{group}" rollout(group) with Which -> RolloutView;
+    GET "/v1/rollouts/{group}" rollout(group) with RolloutQuery -> RolloutView;
     "Steer the rollout under way"
-    POST "/v1/rollouts/{group}/orders" steer(group) with OrderRequest -> Accepted;
+    POST "/v1/rollouts/{group}/orders" steer(group) with RolloutCommandRequest -> Accepted;
     "Set the limits of the rollback under way"
     POST "/v1/rollouts/{group}/limits" limit_rollback(group) with LimitsRequest -> Accepted;
     "Give an order that a rollout offers"
@@ -159,17 +161,17 @@ routes! {
     "Start a rollout"
     POST "/v1/rollouts" deploy() with DeployRequest -> Accepted;
     "Preview a rollout"
-    POST "/v1/plan" plan() with PlanRequest -> Plan;
+    POST "/v1/plan" plan() with PlanRequest -> RolloutPlan;
     "Make a release"
-    POST "/v1/seed" seed() with SeedRequest -> SeededView;
+    POST "/v1/seed" seed() with SeedRequest -> SeedResult;
     "Show the releases in the making"
-    GET "/v1/seeds" seeds() -> Vec<SeedView>;
+    GET "/v1/seeds" seeds() -> Vec<SeedProgress>;
     "Change a policy"
     POST "/v1/groups/{group}" set_group(group) with GroupRequest -> Accepted;
     "Remove a group, and stop its service"
-    DELETE "/v1/groups/{group}" remove_group(group) with ByPerson -> Accepted;
+    DELETE "/v1/groups/{group}" remove_group(group) with AdminRequest -> Accepted;
     "Ask the servers of a group which of its settings take effect"
-    GET "/v1/groups/{group}/effects" effects(group) -> Effects;
+    GET "/v1/groups/{group}/effects" effects(group) -> SettingsEffects;
     "Show the document of a group"
     GET "/v1/groups/{group}/document" document(group) -> DocumentView;
     "Replace the document of a group, or preview that"
@@ -179,17 +181,17 @@ routes! {
     "Begin or follow the setup of a balancer that the definition names"
     POST "/v1/groups/{group}/balancers/{name}" set_up_balancer(group, name) -> BalancerSetup;
     "Let a group do without the balancers that it has lost"
-    DELETE "/v1/groups/{group}/lost-balancers" forget_balancers(group) with ByPerson -> Accepted;
+    DELETE "/v1/groups/{group}/lost-balancers" forget_balancers(group) with AdminRequest -> Accepted;
     "Begin or end the maintenance of a group, or its freeze"
     POST "/v1/groups/{group}/suspension" suspend(group) with SuspensionRequest -> Accepted;
     "Replace the own lines for nginx and PHP"
-    POST "/v1/groups/{group}/lines" set_lines(group) with LinesRequest -> Accepted;
+    POST "/v1/groups/{group}/lines" set_lines(group) with SnippetsRequest -> Accepted;
     "Write those lines into a file that only the daemon's user can read; null if this node cannot read them"
     POST "/v1/groups/{group}/lines/file" lines_file(group) -> Option<PathBuf>;
     "Let a new server serve without the group's lines or shared storage"
-    POST "/v1/groups/{group}/as-is/{name}" waive_parity(group, name) with ByPerson -> Accepted;
+    POST "/v1/groups/{group}/as-is/{name}" waive_parity(group, name) with AdminRequest -> Accepted;
     "Change vars and variables"
-    POST "/v1/groups/{group}/settings" change_settings(group) with SettingsRequest -> SettingsChanged;
+    POST "/v1/groups/{group}/settings" change_settings(group) with SettingsRequest -> SettingsChangeResponse;
     "List the variables, without their values"
     GET "/v1/groups/{group}/variables" variables(group) -> Vec<VariableView>;
     "Write the variables for a build into a file of root, if there are any"
@@ -197,17 +199,17 @@ routes! {
     "Write the variables of the service into a file of root, for the check of a build. Only a server of the group does that"
     POST "/v1/groups/{group}/service-variables" service_variables(group) -> PathBuf;
     "Compare earlier builds with one for a group"
-    GET "/v1/groups/{group}/builds" builds(group) -> Builds;
+    GET "/v1/groups/{group}/builds" builds(group) -> BuildHistory;
     "Ask servers whether they have what a release needs"
-    POST "/v1/groups/{group}/needs" needs(group) with NeedsRequest -> Lacking;
+    POST "/v1/groups/{group}/needs" needs(group) with RequirementsRequest -> MissingRequirements;
     "Ask for the front page through each balancer"
     GET "/v1/groups/{group}/sites" sites(group) -> Vec<SiteView>;
     "List past rollouts"
-    GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRollout>;
+    GET "/v1/groups/{group}/rollouts" past_rollouts(group) -> Vec<PastRolloutView>;
     "Restart the services"
     POST "/v1/groups/{group}/restart" restart(group) with RestartRequest -> Accepted;
     "Take this server out of a group"
-    POST "/v1/groups/{group}/leave" leave_group(group) with ByPerson -> Accepted;
+    POST "/v1/groups/{group}/leave" leave_group(group) with AdminRequest -> Accepted;
     "Measure a gate once"
     POST "/v1/groups/{group}/gates/{gate}" measure_gate(group, gate) -> GateView;
     "List the signing keys"
@@ -219,9 +221,9 @@ routes! {
     "Announce a join token"
     POST "/v1/tokens" announce_token() with TokenRequest -> Accepted;
     "Withdraw a join token"
-    DELETE "/v1/tokens/{token}" withdraw_token(token) with ByPerson -> Accepted;
+    DELETE "/v1/tokens/{token}" withdraw_token(token) with AdminRequest -> Accepted;
     "Raise the level of the mesh"
-    POST "/v1/level" raise_level() with ByPerson -> Accepted;
+    POST "/v1/level" raise_level() with AdminRequest -> Accepted;
     "Go on as the only voter"
     POST "/v1/takeover" take_over() with TakeoverRequest -> Accepted;
     "Close a permit by hand"
@@ -235,21 +237,21 @@ routes! {
     "Begin or end a quarantine"
     POST "/v1/nodes/{name}/quarantine" quarantine(name) with QuarantineRequest -> Accepted;
     "State that the balancer beside a silent server is off, until that server is back"
-    POST "/v1/nodes/{name}/off" balancer_off(name) with ByPerson -> Accepted;
+    POST "/v1/nodes/{name}/off" balancer_off(name) with AdminRequest -> Accepted;
     "Show what a dead or removed server has done, for its replacement"
-    GET "/v1/nodes/{name}/roles" roles(name) -> Roles;
+    GET "/v1/nodes/{name}/roles" roles(name) -> ServerRoles;
     "Name the data of users that a server holds"
     GET "/v1/nodes/{name}/data" server_data(name) -> ServerData;
     "Remove a server"
-    DELETE "/v1/nodes/{name}" remove_node(name) with ByPerson -> Accepted;
+    DELETE "/v1/nodes/{name}" remove_node(name) with AdminRequest -> Accepted;
     "Remove a server, and leave its join token valid"
-    POST "/v1/nodes/{name}/dismiss" dismiss_node(name) with ByPerson -> Accepted;
+    POST "/v1/nodes/{name}/dismiss" dismiss_node(name) with AdminRequest -> Accepted;
     "Take this server out of the mesh, once it is out of service for maintenance"
-    POST "/v1/leave" leave() with ByPerson -> Accepted;
+    POST "/v1/leave" leave() with AdminRequest -> Accepted;
     "Allow a server more groups"
     POST "/v1/nodes/{name}/rights" extend_rights(name) with RightsRequest -> Accepted;
     "Show the last lines of a service"
-    GET "/v1/logs/{group}" logs(group) with Lines -> Vec<String>;
+    GET "/v1/logs/{group}" logs(group) with LogTailQuery -> Vec<String>;
     "Read the lines of a service on any server"
     GET "/v1/logs/{group}/servers/{name}" output(group, name) with OutputQuery -> OutputPage;
     "Show the environment of a service"
@@ -263,17 +265,17 @@ routes! {
     "Check the configuration, and start the daemon again with it"
     POST "/v1/reload" reload() -> Accepted;
     "Make a link that signs in to the web page"
-    POST "/v1/web/links" make_link() with ByPerson -> Link;
+    POST "/v1/web/links" make_link() with AdminRequest -> SignInLink;
     "Send a test to each destination"
-    POST "/v1/notifications/trials" try_notifications() with ByPerson -> Vec<Trial>;
+    POST "/v1/notifications/trials" try_notifications() with AdminRequest -> Vec<NotificationTestResult>;
 
     // Calls from outside the mesh. The other ones of that port, below, send files or come before the check of the server.
     "Preview a rollout, within the rights of a key"
-    POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> Plan;
+    POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> RolloutPlan;
     "Draft the order to deploy a release"
-    POST "/v1/drafts" draft() with DraftRequest -> Draft;
+    POST "/v1/drafts" draft() with DraftRequest -> CommandDraft;
     "Draft an order about the rollout under way"
-    POST "/v1/rollouts/{group}/drafts" draft_steering(group) with OrderRequest -> Vec<u8>;
+    POST "/v1/rollouts/{group}/drafts" draft_steering(group) with RolloutCommandRequest -> Vec<u8>;
     "List the servers whose logs a key can read"
     GET "/v1/logs/{group}/servers" log_sources(group) -> LogSources;
     "Read the lines of a service with the pass of a key"
@@ -284,27 +286,27 @@ routes! {
 
 /// Answer that does not end, and has one [`NumberedEvent`] after the other.
 #[derive(Deserialize)]
-pub struct Events;
+pub struct EventStreamBody;
 
 /// Body that is a release file.
 pub struct FileBody;
 
 /// Follows the events.
-pub fn event_stream() -> Route<After, Events> {
-    Route::new(Method::GET, "/v1/events/stream", "Follow the events")
+pub fn event_stream() -> ApiRoute<EventsQuery, EventStreamBody> {
+    ApiRoute::new(Method::GET, "/v1/events/stream", "Follow the events")
 }
 
 /// Asks a server for its certificate.
-pub fn member() -> Route<(), NodeCertificate> {
-    Route::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
+pub fn member() -> ApiRoute<(), NodeCertificate> {
+    ApiRoute::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
 }
 
 /// Asks which chunks of a release are missing.
-pub fn offer() -> Route<FileBody, Offered> {
-    Route::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
+pub fn offer() -> ApiRoute<FileBody, OfferResponse> {
+    ApiRoute::new(Method::POST, "/v1/offers", "Ask which chunks of a release are missing")
 }
 
 /// Uploads a release.
-pub fn upload() -> Route<FileBody, SeededView> {
-    Route::new(Method::POST, "/v1/releases", "Upload a release")
+pub fn upload() -> ApiRoute<FileBody, SeedResult> {
+    ApiRoute::new(Method::POST, "/v1/releases", "Upload a release")
 }

@@ -86,7 +86,8 @@ pub struct SettingsRequest {
 /// Request to replace the own lines of a group. It changes no file on any server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct LinesRequest {
+#[cfg_attr(feature = "schemas", schemars(rename = "LinesRequest"))]
+pub struct SnippetsRequest {
     /// All files.
     pub lines: ConfigSnippets,
     /// Whether only the key of this node is checked.
@@ -99,7 +100,8 @@ pub struct LinesRequest {
 /// Result of a request to change `vars` and variables.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct SettingsChanged {
+#[cfg_attr(feature = "schemas", schemars(rename = "SettingsChanged"))]
+pub struct SettingsChangeResponse {
     /// Names that have changed. A server that cannot read the present values names all that were set.
     pub changed: Vec<String>,
     /// Rollout that brings the change to the servers, if one has begun.
@@ -163,7 +165,8 @@ impl SettingsView {
 /// Effect of a group's settings on its servers. A server that does not answer, or has an older baton, says nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Effects {
+#[cfg_attr(feature = "schemas", schemars(rename = "Effects"))]
+pub struct SettingsEffects {
     /// Values that come from the `node.toml` of servers, each line with its servers.
     pub own_values: Vec<String>,
     /// Settings that have no effect, each with its servers and its remedy.
@@ -201,7 +204,8 @@ pub struct VariableView {
 /// Facts by which a build for a group is reused or made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Builds {
+#[cfg_attr(feature = "schemas", schemars(rename = "Builds"))]
+pub struct BuildHistory {
     /// Each variable that a build would get now, with the public key of the change that has set it.
     pub variables: BTreeMap<String, KeyId>,
     /// Releases of the mesh and of this server.
@@ -228,13 +232,13 @@ pub enum BalancerSetup {
 }
 
 impl SettingsView {
-    pub(crate) fn of(cluster: &ClusterState, group: &Group) -> Self {
+    pub(crate) fn from_group(cluster: &ClusterState, group: &Group) -> Self {
         let settings = &group.settings;
         let (definition, newest) =
             (settings.definition.clone().unwrap_or_default(), settings.revision(settings.newest));
         let names =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| cluster.node_name(*it)).collect_set();
-        let coming = group
+        let upcoming = group
             .active()
             .and_then(|it| it.settings.as_ref())
             .map_or(settings.in_force, |it| it.to);
@@ -259,7 +263,7 @@ impl SettingsView {
             lines: settings.lines.as_ref().map(|lines| lines.parts.clone()).unwrap_or_default(),
             vars: newest.vars.clone(),
             pending: match settings.is_pending() {
-                true => settings.revision(coming).differences(&newest),
+                true => settings.revision(upcoming).differences(&newest),
                 false => BTreeSet::new(),
             },
         }
@@ -270,19 +274,25 @@ impl SettingsView {
 pub fn variables(group: &Group) -> Vec<VariableView> {
     let settings = &group.settings;
     let in_force = settings.revision(settings.in_force);
-    let views = settings.newest_with_build_only().variables.into_iter().map(|(name, it)| {
+    let views = settings.newest_with_build_only().variables.into_iter().map(|(name, variable)| {
         let build_only = settings.variable_scope(&name) == Some(VariableScope::Builds);
-        let applied = in_force.variables.get(&name) == Some(&it).filter(|_| !build_only);
-        VariableView { name, set_at: it.set_at.0, build: it.for_builds, build_only, applied }
+        let applied = in_force.variables.get(&name) == Some(&variable).filter(|_| !build_only);
+        VariableView {
+            name,
+            set_at: variable.set_at.0,
+            build: variable.for_builds,
+            build_only,
+            applied,
+        }
     });
     views.collect()
 }
 
-impl Builds {
+impl BuildHistory {
     /// Returns the builds that a node knows, compared with the variables of a group.
-    pub fn of(node: &Node, group: &GroupName) -> Self {
+    pub fn for_group(node: &Node, group: &GroupName) -> Self {
         let registered = node.cluster().releases().iter().map(|(id, it)| (*id, &it.header));
-        let here =
+        let local =
             node.agent().release_manager().headers().map(|(signed, header)| (signed.id(), header));
         let mut comparison = node.compare_builds(group);
         let is_revoked = |id| {
@@ -302,18 +312,25 @@ impl Builds {
             other_values: comparison.changed_variables(header),
             is_revoked: is_revoked(id),
         };
-        let releases = here.chain(registered).collect_map().into_iter().map(earlier).collect();
+        let releases = local.chain(registered).collect_map().into_iter().map(earlier).collect();
         Self { variables: comparison.keys(), releases }
     }
 }
 
 /// Returns a warning if a release was built with other values than those that a build for `group` would get.
-pub fn other_values_in_words(node: &Node, group: &GroupName, release: ReleaseId) -> Option<String> {
+pub fn build_variables_warning(
+    node: &Node,
+    group: &GroupName,
+    release: ReleaseId,
+) -> Option<String> {
     let header = &node.cluster().releases().get(&release)?.header;
-    let (of, version) = (&header.build.as_ref()?.group, &header.version);
+    let (built_for, version) = (&header.build.as_ref()?.group, &header.version);
     let names = Vec::from_iter(node.compare_builds(group).changed_variables(header));
-    let whose =
-        if of == group { "earlier values".to_owned() } else { format!("the values that {of} has") };
+    let whose = if built_for == group {
+        "earlier values".to_owned()
+    } else {
+        format!("the values that {built_for} has")
+    };
     (!names.is_empty()).then(|| {
         format!(
             "{version} was built with {whose} for {}, and its files may contain them. For a build with the present values of {group}, \

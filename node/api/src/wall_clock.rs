@@ -6,13 +6,13 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::Version;
 
 /// Returns the time by the clock of this machine.
-pub fn since_1970() -> Duration {
+pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns the version of a release that nobody named: the time in seconds since 1970, or the next second that is not `taken`.
-pub fn date_version(taken: impl IntoIterator<Item = Version>) -> Version {
-    let (taken, mut second) = (taken.collect_set(), since_1970().as_secs());
+pub fn timestamp_version(taken: impl IntoIterator<Item = Version>) -> Version {
+    let (taken, mut second) = (taken.collect_set(), unix_time().as_secs());
     loop {
         #[allow(clippy::expect_used)]
         let version =

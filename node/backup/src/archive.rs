@@ -11,47 +11,47 @@ use baton_rollout::cluster::ClusterState;
 use data_encoding::BASE64;
 use serde::Deserialize;
 
-use super::{SuccessionError, failed, unreadable};
-use baton_api::export::{Export, VERSION};
-use baton_files::access::Access;
+use super::{MeshRestoreError, io_error, unreadable};
+use baton_api::export::{ARCHIVE_VERSION, Export};
+use baton_files::access::FileAccess;
 use baton_host::store;
 
-const INDEX: &str = "index.json";
-const STATE: &str = "state";
+const INDEX_ENTRY: &str = "index.json";
+const STATE_ENTRY: &str = "state";
 
 /// Maximum size of the index and of the state, in bytes.
 const PART_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Part of the index that an import reads.
 #[derive(Deserialize)]
-struct Seal {
+struct IndexChecks {
     archive_version: u32,
     #[serde(default)]
     state_blake3: String,
 }
 
 /// Archive that is being written.
-pub struct Writer {
+pub struct ArchiveWriter {
     path: PathBuf,
     tar: tar::Builder<BufWriter<File>>,
     exported_at: u64,
 }
 
-impl Writer {
+impl ArchiveWriter {
     /// Begins an archive in `file`, which is at `path`.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn begin(file: File, path: &Path, export: &Export) -> Result<Self, SuccessionError> {
+    pub fn create(file: File, path: &Path, export: &Export) -> Result<Self, MeshRestoreError> {
         let (tar, exported_at) =
             (tar::Builder::new(BufWriter::new(file)), export.index.exported_at);
         let mut writer = Self { path: path.to_owned(), tar, exported_at };
         let index = serde_json::to_vec_pretty(&export.index).map_err(unreadable(path))?;
         let state = BASE64.decode(export.state.as_bytes()).map_err(unreadable(path))?;
-        for (name, bytes) in [(INDEX, index), (STATE, state)] {
+        for (name, bytes) in [(INDEX_ENTRY, index), (STATE_ENTRY, state)] {
             let mut header = writer.header();
             header.set_size(bytes.len() as u64);
-            writer.tar.append_data(&mut header, name, bytes.as_slice()).map_err(failed(path))?;
+            writer.tar.append_data(&mut header, name, bytes.as_slice()).map_err(io_error(path))?;
         }
         Ok(writer)
     }
@@ -60,23 +60,23 @@ impl Writer {
     ///
     /// # Errors
     /// The release is damaged, or the file cannot be written.
-    pub fn add(&mut self, release: ReleaseId, tree: &Path) -> Result<(), SuccessionError> {
+    pub fn add_release(&mut self, release: ReleaseId, tree: &Path) -> Result<(), MeshRestoreError> {
         let (mut header, name) = (self.header(), format!("releases/{release}.release"));
-        let mut entry = self.tar.append_writer(&mut header, name).map_err(failed(&self.path))?;
+        let mut entry = self.tar.append_writer(&mut header, name).map_err(io_error(&self.path))?;
         store::write_release(release, tree, None, &mut entry, &self.path)?;
-        entry.finish().map_err(failed(&self.path))
+        entry.finish().map_err(io_error(&self.path))
     }
 
     /// Ends the archive, and syncs it.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn finish(self) -> Result<(), SuccessionError> {
+    pub fn finish(self) -> Result<(), MeshRestoreError> {
         let synced = self
             .tar
             .into_inner()
             .and_then(|mut file| file.flush().and_then(|()| file.get_ref().sync_all()));
-        synced.map_err(failed(&self.path))
+        synced.map_err(io_error(&self.path))
     }
 
     fn header(&self) -> tar::Header {
@@ -90,7 +90,7 @@ impl Writer {
 }
 
 /// Archive that was read and unpacked.
-pub struct Archive {
+pub struct MeshArchive {
     /// Mesh that was exported.
     pub mesh: MeshId,
     /// Name of that mesh.
@@ -101,53 +101,55 @@ pub struct Archive {
     pub releases: BTreeMap<ReleaseId, PathBuf>,
 }
 
-impl Archive {
+impl MeshArchive {
     /// Reads an archive, and unpacks its releases into the empty directory `scratch`. No name in the archive becomes a path.
     ///
     /// # Errors
     /// The file is no archive, is damaged, or needs a newer baton.
-    pub fn open(path: &Path, scratch: &Path) -> Result<Self, SuccessionError> {
-        let damaged = |why: &str| unreadable(path)(why);
+    pub fn open(path: &Path, scratch: &Path) -> Result<Self, MeshRestoreError> {
+        let damaged = |reason: &str| unreadable(path)(reason);
         let mut tar =
-            tar::Archive::new(io::BufReader::new(File::open(path).map_err(failed(path))?));
+            tar::Archive::new(io::BufReader::new(File::open(path).map_err(io_error(path))?));
         let (mut index, mut state, mut releases) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in tar.entries().map_err(unreadable(path))? {
             let mut entry =
                 entry.map_err(|_| damaged("it is no archive of baton export, or is cut short"))?;
             let name =
                 String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
-            let id = name
-                .strip_prefix("releases/")
-                .and_then(|it| it.strip_suffix(".release")?.parse::<ReleaseId>().ok());
+            let id = name.strip_prefix("releases/").and_then(|file_name| {
+                file_name.strip_suffix(".release")?.parse::<ReleaseId>().ok()
+            });
             // A sparse entry can fill a disk from a few bytes.
             if entry.header().entry_type().is_gnu_sparse() {
                 return Err(damaged("it is no archive of baton export"));
             }
             let size = entry.size();
             let copied = match (name.as_str(), id) {
-                (INDEX, _) if index.is_empty() => {
+                (INDEX_ENTRY, _) if index.is_empty() => {
                     entry.take(PART_BYTES_MAX).read_to_end(&mut index).map(|it| it as u64)
                 }
-                (STATE, _) if state.is_empty() => {
+                (STATE_ENTRY, _) if state.is_empty() => {
                     entry.take(PART_BYTES_MAX).read_to_end(&mut state).map(|it| it as u64)
                 }
                 (_, Some(id)) => {
                     let file =
                         releases.entry(id).or_insert_with(|| scratch.join(format!("{id}.release")));
-                    Access::Private.file(file).and_then(|mut file| io::copy(&mut entry, &mut file))
+                    FileAccess::Private
+                        .create_file(file)
+                        .and_then(|mut file| io::copy(&mut entry, &mut file))
                 }
                 _ => continue,
             };
-            if copied.map_err(failed(path))? != size {
+            if copied.map_err(io_error(path))? != size {
                 return Err(damaged("it is cut short"));
             }
         }
-        let seal: Seal = serde_json::from_slice(&index)
+        let checks: IndexChecks = serde_json::from_slice(&index)
             .map_err(|_| damaged("it is no archive of baton export"))?;
-        if seal.archive_version > VERSION {
+        if checks.archive_version > ARCHIVE_VERSION {
             return Err(damaged("a newer baton has written it"));
         }
-        if blake3::hash(&state).to_string() != seal.state_blake3 {
+        if blake3::hash(&state).to_string() != checks.state_blake3 {
             return Err(damaged("its state is damaged"));
         }
         let cluster: ClusterState = codec::decode_large(&state).map_err(unreadable(path))?;

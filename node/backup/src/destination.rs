@@ -12,7 +12,7 @@ use baton_files::access;
 use baton_files::file::follow_links;
 
 /// Destination of one archive. The archive grows in a file of its own, so an export that fails has damaged nothing.
-pub struct Destination {
+pub struct ArchiveDestination {
     partial: NamedTempFile,
     target: Target,
 }
@@ -23,33 +23,35 @@ enum Target {
     /// Pipe or device.
     Stream(File),
     /// Standard output of this process.
-    Output,
+    Stdout,
 }
 
-impl Destination {
+impl ArchiveDestination {
     /// Opens the destination that a person has named. `-` is the standard output.
     ///
     /// # Errors
     /// Nothing can be written there.
-    pub fn open(named: &Path) -> io::Result<Self> {
-        let found = named.metadata().ok();
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let metadata = path.metadata().ok();
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata()?;
-        let is_output = |it: &fs::Metadata| (it.dev(), it.ino()) == (output.dev(), output.ino());
-        let target = match found {
-            _ if named == Path::new("-") => Target::Output,
-            Some(found) if is_output(&found) => Target::Output,
-            Some(found) if !found.is_file() => Target::Stream(
-                File::options().write(true).open(follow_links(named).map(|_| named)?)?,
-            ),
-            _ => Target::File(follow_links(named)?),
+        let is_stdout = |candidate: &fs::Metadata| {
+            (candidate.dev(), candidate.ino()) == (output.dev(), output.ino())
+        };
+        let target = match metadata {
+            _ if path == Path::new("-") => Target::Stdout,
+            Some(metadata) if is_stdout(&metadata) => Target::Stdout,
+            Some(metadata) if !metadata.is_file() => {
+                Target::Stream(File::options().write(true).open(follow_links(path).map(|_| path)?)?)
+            }
+            _ => Target::File(follow_links(path)?),
         };
         let directory = match &target {
-            Target::Output if io::stdout().is_terminal() => {
+            Target::Stdout if io::stdout().is_terminal() => {
                 return Err(io::Error::other("it is a terminal. Name a file, or add a pipe"));
             }
-            Target::File(file) => directory_of(file).to_owned(),
+            Target::File(file) => parent_directory(file).to_owned(),
             // A tar file is written with jumps back, and /tmp may be in memory.
-            Target::Stream(_) | Target::Output => {
+            Target::Stream(_) | Target::Stdout => {
                 std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from)
             }
         };
@@ -61,13 +63,13 @@ impl Destination {
     ///
     /// # Errors
     /// It cannot be opened.
-    pub fn handle(&self) -> io::Result<File> {
+    pub fn open_temporary_file(&self) -> io::Result<File> {
         self.partial.reopen()
     }
 
     /// Returns whether the archive goes to the standard output, which then must get nothing else.
-    pub fn is_output(&self) -> bool {
-        matches!(self.target, Target::Output)
+    pub fn is_stdout(&self) -> bool {
+        matches!(self.target, Target::Stdout)
     }
 
     /// Delivers the whole archive. With `keeps_earlier`, the file that it replaces gets a second name, which is returned.
@@ -80,7 +82,7 @@ impl Destination {
             Target::Stream(mut stream) => {
                 return io::copy(&mut self.partial.reopen()?, &mut stream).map(|_| None);
             }
-            Target::Output => {
+            Target::Stdout => {
                 let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
                 return io::copy(&mut self.partial.reopen()?, &mut output).map(|_| None);
             }
@@ -101,11 +103,11 @@ impl Destination {
             fs::hard_link(&file, earlier).or_else(|_| fs::rename(&file, earlier))?;
         }
         self.partial.persist(&file)?;
-        File::open(directory_of(&file))?.sync_all().map(|()| earlier)
+        File::open(parent_directory(&file))?.sync_all().map(|()| earlier)
     }
 }
 
-fn directory_of(file: &Path) -> &Path {
+fn parent_directory(file: &Path) -> &Path {
     file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -115,20 +117,20 @@ mod tests {
 
     use super::*;
 
-    fn export(named: &Path, text: &str, keeps_earlier: bool) -> Option<PathBuf> {
-        let destination = Destination::open(named).unwrap();
-        destination.handle().unwrap().write_all(text.as_bytes()).unwrap();
+    fn export(path: &Path, text: &str, keeps_earlier: bool) -> Option<PathBuf> {
+        let destination = ArchiveDestination::open(path).unwrap();
+        destination.open_temporary_file().unwrap().write_all(text.as_bytes()).unwrap();
         destination.finish(keeps_earlier).unwrap()
     }
 
     #[test]
-    fn an_archive_arrives_behind_a_link_and_the_earlier_one_stays_whole() {
+    fn export_follows_a_symlink_and_keeps_the_earlier_archive() {
         let dir = tempfile::tempdir().unwrap();
         let (link, storage) = (dir.path().join("acme.tar"), dir.path().join("storage"));
         fs::create_dir(&storage).unwrap();
         std::os::unix::fs::symlink("storage/acme.tar", &link).unwrap();
         assert_eq!(export(&link, "first", true), None);
-        drop(Destination::open(&link).unwrap());
+        drop(ArchiveDestination::open(&link).unwrap());
         let earlier = export(&link, "second", true).unwrap();
         assert_eq!(export(&link, "third", true), None);
         assert!(link.is_symlink());
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_arrives_in_a_pipe() {
+    fn export_writes_to_a_pipe() {
         let (reader, writer) = io::pipe().unwrap();
         export(
             Path::new(&format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&writer))),

@@ -12,18 +12,21 @@ use baton_release::trust::release;
 use baton_rollout::agent::journal::{Journal, JournalStep};
 use baton_rollout::cluster::release::RegisteredRelease;
 
-use super::archive::Archive;
-use super::{INHERITED, SuccessionError, bequeath, failed, former_files, set_aside, unreadable};
+use super::archive::MeshArchive;
+use super::{
+    INHERITED_STATE_FILE, MeshRestoreError, former_mesh_dir, io_error, set_aside, unreadable,
+    write_initial_state,
+};
 use baton_host::clock;
 use baton_host::keys::{self, MeshFile};
 use baton_host::store::{self, ReleaseFile, Store};
-use baton_node::disk::{self, STATE_FILE};
+use baton_node::state_db::{self, STATE_FILE};
 
 /// File in the founder's data directory with the id of the mesh that was imported.
-const PREDECESSOR: &str = "imported-from";
+const PREDECESSOR_FILE: &str = "imported-from";
 
 /// Release in an archive, for the person who decides whether to trust it.
-pub struct Offer {
+pub struct ArchivedRelease {
     /// Id of the release.
     pub id: ReleaseId,
     /// `SERVICE@VERSION`.
@@ -36,20 +39,20 @@ pub struct Offer {
     pub groups: Vec<String>,
 }
 
-impl Archive {
+impl MeshArchive {
     /// Returns the releases that can be signed anew, the oldest first.
-    pub fn offers(&self) -> Vec<Offer> {
+    pub fn importable_releases(&self) -> Vec<ArchivedRelease> {
         let cluster = &self.cluster;
         let mut known: Vec<_> =
             cluster.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
         known.sort_by_key(|(_, it)| it.registered_at);
         // The name comes from the signed bytes, like the id, so that a changed archive cannot give it to other files.
-        let offer = |(id, known): (&ReleaseId, &RegisteredRelease)| {
+        let describe = |(id, known): (&ReleaseId, &RegisteredRelease)| {
             let header = known
                 .signed
                 .header()
                 .ok()
-                .filter(|it| known.signed.id() == *id && *it == known.header)?;
+                .filter(|header| known.signed.id() == *id && *header == known.header)?;
             let verified = release::verify(&known.signed, self.mesh, cluster.credentials());
             let is_trusted = verified.is_ok();
             let signer = match verified {
@@ -61,7 +64,7 @@ impl Archive {
             };
             let groups = cluster.groups().iter().filter(|(_, group)| group.stable == Some(*id));
             let groups = groups.map(|(name, _)| name.to_string()).collect();
-            Some(Offer {
+            Some(ArchivedRelease {
                 id: *id,
                 name: format!("{}@{}", header.service, header.version),
                 signer,
@@ -69,7 +72,7 @@ impl Archive {
                 groups,
             })
         };
-        known.into_iter().filter_map(offer).collect()
+        known.into_iter().filter_map(describe).collect()
     }
 
     /// Stages the `confirmed` releases, and verifies each chunk. Nothing else changes.
@@ -80,7 +83,7 @@ impl Archive {
         &self,
         store: &Store,
         confirmed: &BTreeSet<ReleaseId>,
-    ) -> Result<(), SuccessionError> {
+    ) -> Result<(), MeshRestoreError> {
         for (id, path) in self.releases.iter().filter(|(id, _)| confirmed.contains(id)) {
             let file = ReleaseFile::open(path)?;
             if file.signed.id() != *id {
@@ -95,27 +98,27 @@ impl Archive {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn hand_down(
+    pub fn prepare_new_mesh(
         &self,
         store: &Store,
         signer: &Signer,
         confirmed: &BTreeSet<ReleaseId>,
-    ) -> Result<(), SuccessionError> {
+    ) -> Result<(), MeshRestoreError> {
         let cluster = self.cluster.for_new_mesh(signer, confirmed, clock::wall());
         for (id, release) in cluster.releases().iter().filter(|(_, release)| release.is_inherited) {
             store.set_signatures(*id, release.signed.signatures.clone())?;
         }
         store::write_atomically(
-            &store.root().join(PREDECESSOR),
+            &store.root().join(PREDECESSOR_FILE),
             format!("{}\n", self.mesh).as_bytes(),
         )?;
-        bequeath(store.root(), &cluster)
+        write_initial_state(store.root(), &cluster)
     }
 }
 
 /// Returns the mesh from whose archive the mesh of this founder was made.
 pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
-    std::fs::read_to_string(data_dir.join(PREDECESSOR)).ok()?.trim().parse().ok()
+    std::fs::read_to_string(data_dir.join(PREDECESSOR_FILE)).ok()?.trim().parse().ok()
 }
 
 /// Takes a server out of the mesh `old`, so that it can found or join its successor. Returns the directory that has its old keys and
@@ -126,15 +129,16 @@ pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
 ///
 /// # Errors
 /// The server is in another mesh, or the disk fails.
-pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionError> {
-    let (dir, aside) = (store.root(), former_files(store.root(), old));
-    let read =
-        |path: &Path| if path.exists() { disk::read_copy(path) } else { Ok(Default::default()) };
+pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, MeshRestoreError> {
+    let (dir, aside) = (store.root(), former_mesh_dir(store.root(), old));
+    let read = |path: &Path| {
+        if path.exists() { state_db::read_copy(path) } else { Ok(Default::default()) }
+    };
     let root = keys::load(dir, keys::KeyFile::Root)?;
-    match MeshFile::mesh_in(dir)? {
+    match MeshFile::read_mesh_id(dir)? {
         Some(mesh) if mesh == old => {}
         Some(_) => {
-            return Err(SuccessionError::Refused(
+            return Err(MeshRestoreError::Refused(
                 "this server is in another mesh than the one that was exported".to_owned(),
             ));
         }
@@ -148,14 +152,14 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionEr
         "signing.old",
         "root.key",
         "founded",
-        INHERITED,
-        PREDECESSOR,
+        INHERITED_STATE_FILE,
+        PREDECESSOR_FILE,
         STATE_FILE,
     ];
     // A server that has left this mesh before, and came back from a backup, keeps both sets of files.
     if aside.join("mesh").exists() {
         let earlier = aside.with_extension(clock::wall().0.to_string());
-        std::fs::rename(&aside, earlier).map_err(failed(&aside))?;
+        std::fs::rename(&aside, earlier).map_err(io_error(&aside))?;
     }
     let state =
         if aside.join(STATE_FILE).exists() { aside.join(STATE_FILE) } else { dir.join(STATE_FILE) };
@@ -167,7 +171,7 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionEr
         journals.push((key, Some(codec::encode(&journal).into())));
     }
     set_aside(dir, &files, &aside)?;
-    disk::replace(&dir.join(STATE_FILE), journals)?;
+    state_db::replace(&dir.join(STATE_FILE), journals)?;
     // Until this step, no daemon starts here.
     set_aside(dir, &["mesh"], &aside)?;
     Ok(Some(aside))

@@ -3,8 +3,8 @@
 //! Without the file, HAProxy gives every server its full weight until the server's agent has answered. HAProxy 2
 //! also warns if the file is missing, and then does not start with `zero-warning`. So the file always exists, if only empty.
 
-use baton_files::access::Access;
-use baton_files::file::Replacement;
+use baton_files::access::FileAccess;
+use baton_files::file::AtomicWriter;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
@@ -29,7 +29,7 @@ const PORT: usize = 18;
 const FIELDS: usize = 20;
 
 /// Directory of the rules by which systemd creates files at boot, before it starts any service (tmpfiles.d(5)).
-const BOOT_RULES: &str = "/etc/tmpfiles.d";
+const TMPFILES_DIRECTORY: &str = "/etc/tmpfiles.d";
 
 /// Returns the path of a group's file. It lies beside HAProxy's socket, where HAProxy may read it.
 pub fn path(socket: &Path, group: &GroupName) -> PathBuf {
@@ -41,7 +41,7 @@ pub fn path(socket: &Path, group: &GroupName) -> PathBuf {
 /// # Errors
 /// The file cannot be written.
 pub fn create(path: &Path) -> io::Result<()> {
-    match Access::Public.new_file(path) {
+    match FileAccess::Public.create_new_file(path) {
         Ok(mut file) => writeln!(file, "{VERSION}"),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
@@ -53,17 +53,17 @@ pub fn create(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The rule cannot be written.
 pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
-    let rules = Path::new(BOOT_RULES).join(format!("baton-{group}.conf"));
-    let path = baton_api::systemctl::quoted(&path.to_string_lossy());
+    let rules = Path::new(TMPFILES_DIRECTORY).join(format!("baton-{group}.conf"));
+    let path = baton_api::systemctl::quote_argument(&path.to_string_lossy());
     let text = format!(
         "# Written by baton. With zero-warning, HAProxy does not start without its server-state file.\n\
          f {path} 0644 - - - {VERSION}\\n\n"
     );
-    if fs::read_to_string(&rules).is_ok_and(|present| present == text) {
+    if fs::read_to_string(&rules).is_ok_and(|current| current == text) {
         return Ok(());
     }
-    Access::Public.directory(BOOT_RULES)?;
-    baton_host::store::write_atomically_with(Access::Public, &rules, text.as_bytes())
+    FileAccess::Public.ensure_directory(TMPFILES_DIRECTORY)?;
+    baton_host::store::write_atomically_with(FileAccess::Public, &rules, text.as_bytes())
         .map_err(io::Error::other)
 }
 
@@ -71,7 +71,7 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
 pub type NextPorts = BTreeMap<String, u16>;
 
 /// Changes that a reload is about to make to a backend.
-pub(crate) struct Coming<'a> {
+pub(crate) struct PendingChanges<'a> {
     pub(crate) backend: &'a str,
     pub(crate) ports: &'a NextPorts,
     /// Answer of the running HAProxy to `show servers state`.
@@ -79,16 +79,16 @@ pub(crate) struct Coming<'a> {
 }
 
 /// Puts the changes into the file before a reload, which would otherwise bring back the old ports, and send users to idle slots.
-pub(crate) fn announce(path: &Path, coming: &Coming<'_>) -> io::Result<()> {
+pub(crate) fn write_pending(path: &Path, pending: &PendingChanges<'_>) -> io::Result<()> {
     match fs::read_to_string(path) {
-        Ok(text) if !coming.ports.is_empty() => replace(path, &coming.applied_to(&text)),
+        Ok(text) if !pending.ports.is_empty() => replace(path, &pending.apply_to(&text)),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-impl Coming<'_> {
-    fn applied_to(&self, text: &str) -> String {
+impl PendingChanges<'_> {
+    fn apply_to(&self, text: &str) -> String {
         let changed = |line: &str| {
             let mut fields = Vec::from_iter(line.split(' ').map(str::to_owned));
             let next = fields.get(NAME).and_then(|name| self.ports.get(name));
@@ -114,7 +114,8 @@ impl Coming<'_> {
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    Replacement { access: Some(Access::Public), is_durable: false }.write(path, text.as_bytes())
+    AtomicWriter { access: Some(FileAccess::Public), is_durable: false }
+        .write(path, text.as_bytes())
 }
 
 /// File for one backend. It is emptied when this value is dropped, because states that nobody updates do harm.
@@ -138,7 +139,8 @@ impl StateFile {
         servers: &BTreeMap<ServerName, BackendServer>,
         ports: &NextPorts,
     ) {
-        let text = Coming { backend, ports, states }.applied_to(&text(states, backend, servers));
+        let text =
+            PendingChanges { backend, ports, states }.apply_to(&render(states, backend, servers));
         if text == self.written && !self.has_failed && self.path.exists() {
             return;
         }
@@ -151,7 +153,7 @@ impl StateFile {
     }
 
     /// Makes sure that the file exists while HAProxy does not answer. Its directory may not exist either then.
-    pub(super) fn keep(&self) {
+    pub(super) fn ensure_exists(&self) {
         let _ = create(&self.path);
     }
 }
@@ -164,7 +166,7 @@ impl Drop for StateFile {
 
 /// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
 /// the file has no addresses, and only the servers that an agent keeps from their full weight, or whose machine is gone.
-fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, BackendServer>) -> String {
+fn render(states: &str, backend: &str, servers: &BTreeMap<ServerName, BackendServer>) -> String {
     let kept = |line: &str| {
         let mut fields: [&str; FIELDS] =
             line.split(' ').take(FIELDS).collect::<Vec<_>>().try_into().ok()?;
@@ -186,16 +188,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_slot_that_the_reload_adds_begins_without_weight() {
+    fn only_a_newly_added_slot_starts_with_weight_zero() {
         let ports = NextPorts::from([("a".to_owned(), 81), ("a:2".to_owned(), 82)]);
-        let coming = Coming { backend: "web", ports: &ports, states: "1\n5 web 1 a 10.0.0.1\n" };
-        let text = coming.applied_to("1\n");
+        let pending =
+            PendingChanges { backend: "web", ports: &ports, states: "1\n5 web 1 a 10.0.0.1\n" };
+        let text = pending.apply_to("1\n");
         assert_eq!(text, "1\n5 web 0 a:2 - 2 0 0 100 0 6 3 4 6 22 0 0 - 82 -\n");
-        assert_eq!(coming.applied_to(&text), text);
+        assert_eq!(pending.apply_to(&text), text);
     }
 
     #[test]
-    fn only_what_agents_have_said_is_kept() {
+    fn only_states_set_by_agents_are_saved() {
         let line = |backend: &str, name: &str, weight: u8| {
             format!(
                 "5 {backend} 1 {name} 10.0.0.1 2 0 {weight} 100 2 6 3 4 6 22 0 0 - 80 - 0 0 - - 7401\n"
@@ -215,7 +218,7 @@ mod tests {
             )
         });
         assert_eq!(
-            text(
+            render(
                 &format!("1\n# be_id be_name\n{}5 web 1 a\n", lines.concat()),
                 "web",
                 &servers.into()

@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::caller::Caller;
+use baton_api::context::ClientContext;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
-use baton_host::nginx::program;
-use baton_host::site::{self, Edition, Site};
-use baton_source::contents::named;
+use baton_host::nginx::binary;
+use baton_host::site::{self, SiteEdition, SiteKind};
+use baton_source::contents::summarize_paths;
 use baton_source::{definition, htaccess};
 use baton_spec::site::{SiteRules, blocks, matches_glob};
 
 /// Names of files that are seldom meant for the public, besides those that a PHP site closes by itself.
-const PRIVATE: [&str; 11] = [
+const PRIVATE_PATTERNS: [&str; 11] = [
     "*.key",
     "*.p12",
     "*.pfx",
@@ -28,17 +28,17 @@ const PRIVATE: [&str; 11] = [
 ];
 
 /// Files of a release, with the rules by which a site serves them.
-struct Published<'a> {
+struct ServedFiles<'a> {
     directory: &'a Path,
     rules: &'a SiteRules,
-    kind: Site,
+    kind: SiteKind,
 }
 
-impl Published<'_> {
+impl ServedFiles<'_> {
     /// Returns the directory that the site serves.
     fn root(&self) -> &str {
         let has_index = |root: &&str| {
-            self.kind == Site::Php && self.directory.join(root).join("index.php").is_file()
+            self.kind == SiteKind::Php && self.directory.join(root).join("index.php").is_file()
         };
         self.rules
             .root
@@ -64,8 +64,8 @@ impl Published<'_> {
         let is_hidden = inside
             .iter()
             .any(|name| name != ".well-known" && name.as_encoded_bytes().starts_with(b"."));
-        let is_closed_by_site = self.kind == Site::Php
-            && site::TOOL_FILES.iter().any(|pattern| matches_glob(pattern, &name));
+        let is_closed_by_site = self.kind == SiteKind::Php
+            && site::DENIED_FILES.iter().any(|pattern| matches_glob(pattern, &name));
         !is_hidden
             && !is_closed_by_site
             && path != Path::new(SERVICE_FILE)
@@ -74,62 +74,65 @@ impl Published<'_> {
 }
 
 /// Returns whether a file looks private by its name. A static site would send a script as text.
-fn looks_private(path: &Path, kind: Site) -> bool {
+fn looks_private(path: &Path, kind: SiteKind) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let scripts = (kind == Site::Static).then_some("*.php");
-    PRIVATE
+    let scripts = (kind == SiteKind::Static).then_some("*.php");
+    PRIVATE_PATTERNS
         .into_iter()
-        .chain(site::TOOL_FILES)
+        .chain(site::DENIED_FILES)
         .chain(scripts)
         .any(|pattern| matches_glob(pattern, &name))
 }
 
 /// Names the files that become public with this release, and the paths that only Apache would keep closed.
-pub(super) fn tell(
-    caller: &Caller,
+pub(super) fn warn_exposed(
+    context: &ClientContext,
     group: &GroupName,
-    kind: Site,
+    kind: SiteKind,
     directory: &Path,
     files: &[PathBuf],
 ) {
     let rules = definition::spec_of(directory).map(|spec| spec.site).unwrap_or_default();
-    let new = Published { directory, rules: &rules, kind };
-    let tree = current_link(&caller.data_dir, group);
-    let old_rules = definition::spec_in_service(&caller.data_dir, group)
+    let new = ServedFiles { directory, rules: &rules, kind };
+    let tree = current_link(&context.data_dir, group);
+    let old_rules = definition::current_spec(&context.data_dir, group)
         .map(|spec| spec.site)
         .unwrap_or_default();
-    let old = Published { directory: &tree, rules: &old_rules, kind };
+    let old = ServedFiles { directory: &tree, rules: &old_rules, kind };
     let public = || files.iter().filter(|path| new.is_public(path));
-    let is_news = |path: &&PathBuf| !(tree.join(path).exists() && old.is_public(path));
-    let private =
-        Vec::from_iter(public().filter(|path| looks_private(path, kind)).filter(is_news).cloned());
-    let how = match Edition::of_site(group) {
-        Edition::Second => String::new(),
-        Edition::First => {
+    let is_newly_public = |path: &&PathBuf| !(tree.join(path).exists() && old.is_public(path));
+    let private = Vec::from_iter(
+        public().filter(|path| looks_private(path, kind)).filter(is_newly_public).cloned(),
+    );
+    let update_hint = match SiteEdition::detect(group) {
+        SiteEdition::Second => String::new(),
+        SiteEdition::First => {
             format!(", and update the site: baton group create {group} --kind {}", kind.name())
         }
     };
     if !private.is_empty() {
-        caller.console.warn(&format!(
-            "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{how}",
-            named(&private)
+        context.console.warn(&format!(
+            "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{update_hint}",
+            summarize_paths(&private)
         ));
     }
     if let Some(entry) = new.misplaced_entry(files) {
-        caller.console.warn(&format!(
+        context.console.warn(&format!(
             "warning: /{entry} stays public, because the paths of `closed` begin at the top of the release. Write \"{}/{entry}\"",
             new.root()
         ));
     }
-    let own = site::own_lines(group).read_dir().into_iter().flatten().flatten();
-    let own = String::from_iter(own.filter_map(|file| program::read(&file.path()).ok().flatten()));
+    let snippet_files = site::snippets_directory(group).read_dir().into_iter().flatten().flatten();
+    let snippets = String::from_iter(
+        snippet_files.filter_map(|file| binary::read(&file.path()).ok().flatten()),
+    );
     let is_open = |entry: &String| {
         // A path of `persist` may have no file in the release.
         let is_served = match directory.join(entry).is_dir() {
             true => new.is_public(&Path::new(entry).join("file")),
             false => public().any(|path| blocks(entry, &path.to_string_lossy())),
         };
-        is_served && !entry.split('/').any(|name| own.contains(name))
+        is_served && !entry.split('/').any(|name| snippets.contains(name))
     };
     let open = Vec::from_iter(
         htaccess::review(directory, new.root(), files)
@@ -139,9 +142,9 @@ pub(super) fn tell(
             .map(PathBuf::from),
     );
     if !open.is_empty() {
-        caller.console.warn(&format!(
-            "warning: nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{how}",
-            baton_api::text::named(&open)
+        context.console.warn(&format!(
+            "warning: nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{update_hint}",
+            baton_api::text::list_paths(&open)
         ));
     }
 }
@@ -151,25 +154,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_public_unless_the_root_the_site_or_the_release_closes_it() {
+    fn file_is_public_unless_outside_root_hidden_or_closed() {
         let rules = SiteRules {
             root: Some("www".to_owned()),
             closed: vec!["www/keys".to_owned()],
             fallback: None,
         };
         let exposed = |kind, path: &str| {
-            Published { directory: Path::new("/nowhere"), rules: &rules, kind }
+            ServedFiles { directory: Path::new("/nowhere"), rules: &rules, kind }
                 .is_public(Path::new(path))
                 && looks_private(Path::new(path), kind)
         };
         for path in ["www/config/db.yml", "www/tls.key"] {
-            assert!(exposed(Site::Php, path) && exposed(Site::Static, path), "{path}");
+            assert!(exposed(SiteKind::Php, path) && exposed(SiteKind::Static, path), "{path}");
         }
         for path in ["www/dump.sql.gz", "www/contact.php"] {
-            assert!(!exposed(Site::Php, path) && exposed(Site::Static, path), "{path}");
+            assert!(!exposed(SiteKind::Php, path) && exposed(SiteKind::Static, path), "{path}");
         }
         for path in ["tls.key", "www/keys/tls.key", "www/.ssh/id_rsa", "www/app.js"] {
-            assert!(!exposed(Site::Static, path), "{path}");
+            assert!(!exposed(SiteKind::Static, path), "{path}");
         }
     }
 }

@@ -1,28 +1,28 @@
 //! Deployments, as the command of a person sees them: from a [source](baton_source) to the end of the rollout.
 //!
-//! ssh, `--remote` and `follow` all take the way of [`begin`]. They differ only in the key that signs.
+//! ssh, `--remote` and `follow` all take the way of [`deploy`]. They differ only in the key that signs.
 //!
-//! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`orders`]: start and steer the rollout; [`wait`]: follows it
+//! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`commands`]: start and steer the rollout; [`wait`]: follows it
 //! * `checks`: what would fail in a release; `omissions`: files of the source that the service will not see; `turn`, `queue`: wait for other builds, and for other rollouts; `repetition`: recognizes a repeated command
 //! * [`build`]: runs the `[build]` of a source; [`job`]: lets that outlast the command, on the right server
 //! * [`remote`]: finished files from a machine outside the mesh, which has [`signed`] them itself; [`follow`]: deploys each push
 
 pub mod build;
 mod checks;
+pub mod commands;
 mod exposure;
 pub mod follow;
 pub mod input;
 pub mod job;
 mod omissions;
-pub mod orders;
 pub mod plan;
 mod queue;
 mod release;
+mod release_lock;
 pub mod remote;
-mod repetition;
+mod repeated_command;
 pub mod seeding;
 pub mod signed;
-mod turn;
 pub mod wait;
 
 use std::time::Duration;
@@ -31,41 +31,46 @@ use baton_base::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
 use baton_rollout::cluster::command::RolloutDirection;
 use serde::{Deserialize, Serialize};
 
-use crate::build::Wanted;
-use crate::input::{Files, Input};
-use crate::orders::Chosen;
-use crate::release::Maker;
-use crate::repetition::Preflight;
-use baton_api::caller::{Caller, person};
-use baton_api::exit::Failed;
+use crate::build::BuildTarget;
+use crate::commands::SelectedRelease;
+use crate::input::{FileInput, Input};
+use crate::release::ReleaseMaker;
+use crate::repeated_command::DeployPreflight;
+use baton_api::context::{ClientContext, user_name};
+use baton_api::exit::CommandError;
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};
 use baton_service::adopted::changes;
-use baton_source::upload::cache::Cache;
-use baton_source::{Source, definition, member};
+use baton_source::upload::cache::UploadCache;
+use baton_source::{ReleaseSource, definition, monorepo};
 
 /// Time that a daemon gets after its start to join the groups of its `node.toml`.
-const JOINED_WITHIN: Duration = Duration::from_secs(15);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Waits until the mesh knows a group that this server's `node.toml` names: the `wanted` one, or any. A script that has just restarted
 /// the daemon is faster than that. If the time runs out, the next request says what is missing.
-pub async fn await_group(caller: &Caller, wanted: Option<&GroupName>) {
-    let named = changes::config_here(&caller.data_dir).map(|it| it.groups).unwrap_or_default();
-    if !named.keys().any(|name| wanted.is_none_or(|it| it == name)) {
+pub async fn await_group(context: &ClientContext, wanted: Option<&GroupName>) {
+    let configured =
+        changes::local_config(&context.data_dir).map(|it| it.groups).unwrap_or_default();
+    if !configured.keys().any(|name| wanted.is_none_or(|it| it == name)) {
         return;
     }
     let is_known = |name: &str| wanted.is_none_or(|it| it.as_str() == name);
     let appears = async {
-        while caller.client.groups().await.is_ok_and(|all| !all.iter().any(|it| is_known(&it.name)))
+        while context
+            .client
+            .groups()
+            .await
+            .is_ok_and(|all| !all.iter().any(|it| is_known(&it.name)))
         {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
-    let _ = tokio::time::timeout(JOINED_WITHIN, appears).await;
+    let _ = tokio::time::timeout(JOIN_TIMEOUT, appears).await;
 }
 
 /// Options of a deployment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Request {
+pub struct DeployOptions {
     /// Name of the [`Input`] in messages.
     pub what: String,
     /// Group to deploy to.
@@ -88,9 +93,9 @@ pub struct Request {
     pub after: Option<RolloutId>,
 }
 
-impl Request {
+impl DeployOptions {
     /// Returns the request for a deployment without options.
-    pub fn of(what: String, group: GroupName) -> Self {
+    pub fn new(what: String, group: GroupName) -> Self {
         Self {
             what,
             group,
@@ -105,107 +110,127 @@ impl Request {
         }
     }
 
-    fn wanted(&self) -> Wanted<'_> {
+    fn build_target(&self) -> BuildTarget<'_> {
         let (service, version) = (self.service.as_ref(), self.version.as_ref());
-        Wanted { group: &self.group, service, version, is_clean: self.is_clean, key: None }
+        BuildTarget { group: &self.group, service, version, is_clean: self.is_clean, key: None }
     }
 }
 
 /// Makes the release if necessary, and starts its rollout.
-pub async fn begin(caller: &Caller, input: &Input, request: &Request) -> Result<Accepted, Failed> {
-    let preflight = Preflight::of(caller, request).await?;
+pub async fn deploy(
+    context: &ClientContext,
+    input: &Input,
+    request: &DeployOptions,
+) -> Result<Accepted, CommandError> {
+    let preflight = DeployPreflight::run(context, request).await?;
     let (source, upload) = match input {
-        Input::Release(name) => return roll_out(caller, request, &Chosen::named(name)).await,
-        Input::Files(files) => (checked(caller, files, request).await?, None),
+        Input::Release(name) => {
+            return roll_out(context, request, &SelectedRelease::named(name)).await;
+        }
+        Input::Files(files) => (fetch_checked(context, files, request).await?, None),
         Input::Upload(upload) => (
-            caller.step("unpacking the upload", || Cache::here()?.assemble(*upload))?,
+            context.run_step("unpacking the upload", || {
+                UploadCache::open_default()?.assemble(*upload)
+            })?,
             Some(*upload),
         ),
     };
-    let release = match caller.client.remote() {
-        Some(server) if member::may_build(&source) => {
-            return job::from_outside(caller, server.signer(), request, source).await;
+    let release = match context.client.remote() {
+        Some(server) if monorepo::may_build(&source) => {
+            return job::deploy_from_outside(context, server.signer(), request, source).await;
         }
-        Some(server) => remote::release(caller, server, request, &source, &preflight).await?,
+        Some(server) => {
+            remote::sign_and_upload(context, server, request, &source, &preflight).await?
+        }
         None => {
-            let source = complete(caller, request, source).await?;
+            let source = ensure_service_file(context, request, source).await?;
             if definition::needs_build(&source)? {
-                return job::on_this_server(caller, request, source, upload).await;
+                return job::deploy_with_local_key(context, request, source, upload).await;
             }
-            Chosen::named(
-                &release::make(caller, request, source, Maker::Command(upload, preflight))
+            SelectedRelease::named(
+                &release::make(context, request, source, ReleaseMaker::Command(upload, preflight))
                     .await?
                     .finish()
                     .await,
             )
         }
     };
-    roll_out(caller, request, &release).await
+    roll_out(context, request, &release).await
 }
 
 /// Returns the files from which the release is made, or built.
-async fn checked(caller: &Caller, files: &Files, request: &Request) -> Result<Source, Failed> {
+async fn fetch_checked(
+    context: &ClientContext,
+    files: &FileInput,
+    request: &DeployOptions,
+) -> Result<ReleaseSource, CommandError> {
     let version = request.version.as_ref();
-    let source = if caller.client.remote().is_some() {
-        files.for_upload(caller, version).await?
+    let source = if context.client.remote().is_some() {
+        files.for_upload(context, version).await?
     } else {
-        let source = files.fetch(caller, Some(&request.group)).await?;
-        source.check(caller, version)?;
-        source.with_build(caller, files.builds, &files.asset)?
+        let source = files.fetch(context, Some(&request.group)).await?;
+        source.check(context, version)?;
+        source.with_build(context, files.builds, &files.asset)?
     };
-    definition::take_from_project(caller, &source.path).map(|()| source)
+    definition::copy_from_project(context, &source.path).map(|()| source)
 }
 
 /// Starts the rollout of a release, once it has its turn.
 async fn roll_out(
-    caller: &Caller,
-    request: &Request,
-    release: &Chosen,
-) -> Result<Accepted, Failed> {
-    queue::in_turn(caller, request, || order(caller, request, release)).await
+    context: &ClientContext,
+    request: &DeployOptions,
+    release: &SelectedRelease,
+) -> Result<Accepted, CommandError> {
+    queue::retry_on_conflict(context, request, || plan_and_submit(context, request, release)).await
 }
 
 /// Prints the plan for a release of the mesh, and starts its rollout.
-async fn order(caller: &Caller, request: &Request, release: &Chosen) -> Result<Accepted, Failed> {
+async fn plan_and_submit(
+    context: &ClientContext,
+    request: &DeployOptions,
+    release: &SelectedRelease,
+) -> Result<Accepted, CommandError> {
     let (group, direction) = (&request.group, request.direction);
     let mut plan =
-        plan::for_request(caller, request, Some(&release.id)).await?.for_release(release.traits);
-    let repeated =
-        repetition::rollout_of(caller, &plan).await.filter(|_| direction != RolloutDirection::Once);
-    repetition::check_retry(repeated.as_ref(), &plan)?;
+        plan::for_request(context, request, Some(&release.id)).await?.for_release(release.traits);
+    let repeated = repeated_command::repeated_rollout(context, &plan)
+        .await
+        .filter(|_| direction != RolloutDirection::Once);
+    repeated_command::check_retry(repeated.as_ref(), &plan)?;
     if repeated.is_none() {
         plan.frozen.take_if(|_| direction == RolloutDirection::Urgent);
-        plan::announce(caller, &plan)?;
-        changes::describe_hidden(&caller.data_dir, Some(group))
+        plan::announce(context, &plan)?;
+        changes::hidden_change_warnings(&context.data_dir, Some(group))
             .into_iter()
-            .for_each(|warning| caller.tell(|| warning));
+            .for_each(|warning| context.print_progress(|| warning));
     }
-    let order = DeployRequest {
+    let deploy_request = DeployRequest {
         group: group.clone(),
         release: release.id.clone(),
         direction,
         after: request.after.map(|id| id.to_string()),
         no_error_guard: request.no_error_guard,
         allow_downtime: request.allow_downtime,
-        person: person(),
+        person: user_name(),
     };
-    let accepted = orders::deploy(&caller.client, order, release).await?;
-    repetition::tell(caller, repeated, &accepted).await;
+    let accepted = commands::deploy(&context.client, deploy_request, release).await?;
+    repeated_command::report_repetition(context, repeated, &accepted).await;
     Ok(accepted)
 }
 
 /// Gives a source the `baton.toml` for the group, which is that of the last release if it has none.
-async fn complete(
-    caller: &Caller,
-    request: &Request,
-    mut source: Source,
-) -> Result<Source, Failed> {
-    member::choose(caller, &mut source, &request.group, request.service.as_ref()).await?;
+async fn ensure_service_file(
+    context: &ClientContext,
+    request: &DeployOptions,
+    mut source: ReleaseSource,
+) -> Result<ReleaseSource, CommandError> {
+    monorepo::select_member(context, &mut source, &request.group, request.service.as_ref()).await?;
     if source.path.is_dir()
-        && let Some(from) = definition::complete(caller, &request.group, &source.path).await?
+        && let Some(from) =
+            definition::copy_from_current_release(context, &request.group, &source.path).await?
     {
         let what = &request.what;
-        caller.tell(|| {
+        context.print_progress(|| {
             format!(
                 "{what}: baton.toml was missing, and copied from release {from}; add it to your sources"
             )
@@ -215,14 +240,14 @@ async fn complete(
 }
 
 /// Starts a rollout of `release` on a group.
-pub async fn start(
-    caller: &Caller,
+pub async fn start_rollout(
+    context: &ClientContext,
     group: GroupName,
     release: String,
     direction: RolloutDirection,
     allow_downtime: bool,
-) -> Result<Accepted, Failed> {
-    let chosen = Chosen::named(&release);
+) -> Result<Accepted, CommandError> {
+    let chosen = SelectedRelease::named(&release);
     let request = DeployRequest {
         allow_downtime,
         group,
@@ -230,29 +255,29 @@ pub async fn start(
         direction,
         after: None,
         no_error_guard: false,
-        person: person(),
+        person: user_name(),
     };
-    orders::deploy(&caller.client, request, &chosen).await
+    commands::deploy(&context.client, request, &chosen).await
 }
 
 /// Restarts the services of a group, or only that on one server.
 pub async fn restart(
-    caller: &Caller,
+    context: &ClientContext,
     group: &GroupName,
     node: Option<NodeName>,
-) -> Result<Accepted, Failed> {
+) -> Result<Accepted, CommandError> {
     // Without a plan, the restart is refused, too, and says why.
-    if let Ok(mut plan) = plan::planned(&caller.client, group, None).await
+    if let Ok(mut plan) = plan::fetch(&context.client, group, None).await
         && plan.conflict.is_none()
     {
         plan.unfit.retain(|name, _| node.as_ref().is_none_or(|only| only.as_str() == name));
-        plan::check_fitness(&plan)?;
+        plan::check_preflight(&plan)?;
         plan.variables
             .iter()
             .chain(&plan.lost_data)
             .chain(&plan.without_effect)
-            .for_each(|it| caller.tell(|| format!("warning: {it}")));
+            .for_each(|it| context.print_progress(|| format!("warning: {it}")));
     }
-    let request = RestartRequest { node, person: person() };
-    caller.client.restart(&group, &request).await.map_err(|failed| failed.in_group(group))
+    let request = RestartRequest { node, person: user_name() };
+    context.client.restart(&group, &request).await.map_err(|failed| failed.in_group(group))
 }

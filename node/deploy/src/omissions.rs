@@ -8,77 +8,83 @@ use baton_base::id::GroupName;
 use baton_spec::runtime;
 use baton_spec::service::{ReadinessProbe, ServiceFile};
 
-use baton_api::caller::Caller;
+use baton_api::context::ClientContext;
 use baton_api::text;
 use baton_files::paths::current_link;
-use baton_files::runnable::service_file;
+use baton_files::runnable::load_service_file;
 use baton_host::config::UnitConfig;
-use baton_service::adopted::changes::config_here;
-use baton_service::directory::{Directory, persist};
-use baton_source::contents::{Contents, named};
+use baton_service::adopted::changes::local_config;
+use baton_service::directory::{GroupDirectory, persist};
+use baton_source::contents::{DirectoryScan, summarize_paths};
 use baton_source::definition;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
-pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_build: bool) {
-    let contents = Contents::of(directory);
-    contents.left_out().into_iter().for_each(|line| caller.tell(|| line));
+pub(super) fn warn_omitted(
+    context: &ClientContext,
+    group: &GroupName,
+    directory: &Path,
+    will_build: bool,
+) {
+    let contents = DirectoryScan::new(directory);
+    contents.exclusion_summary().into_iter().for_each(|line| context.print_progress(|| line));
     let spec = definition::spec_of(directory);
     if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Nothing(()))) {
-        caller.console.warn(
+        context.console.warn(
             "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
              of the site under [ready]: baton config example baton.toml",
         );
     }
-    let has_none =
-        |it: ServiceFile| it.ships_runtime() && !directory.join(runtime::DIRECTORY).is_dir();
-    if !will_build && service_file(directory).is_ok_and(has_none) {
-        caller.console.warn(
+    let lacks_runtime =
+        |file: ServiceFile| file.ships_runtime() && !directory.join(runtime::DIRECTORY).is_dir();
+    if !will_build && load_service_file(directory).is_ok_and(lacks_runtime) {
+        context.console.warn(
             "warning: [runtime] takes effect only in a build, so these files run with the programs that each server has. To let a server build them, add --build",
         );
     }
-    let Some(settings) = config_here(&caller.data_dir).and_then(|mut it| it.groups.remove(group))
+    let Some(settings) = local_config(&context.data_dir).and_then(|mut it| it.groups.remove(group))
     else {
         return;
     };
     if let Some(kind) = settings.site.filter(|_| !will_build) {
-        super::exposure::tell(caller, group, kind, directory, &contents.files);
+        super::exposure::warn_exposed(context, group, kind, directory, &contents.files);
     }
-    let is_first = !current_link(&caller.data_dir, group).exists() && !settings.unit.is_adopted();
-    if let Some(spec) = spec.filter(|it| it.container.is_none() && (it.is_files || is_first)) {
-        tell_dropped(caller, &settings.unit, &contents.files, spec.is_files);
+    let is_first = !current_link(&context.data_dir, group).exists() && !settings.unit.is_adopted();
+    if let Some(spec) = spec.filter(|spec| spec.container.is_none() && (spec.is_files || is_first))
+    {
+        warn_dropped(context, &settings.unit, &contents.files, spec.is_files);
     }
-    let hidden = persist::hidden(&settings.unit, contents.files.into_iter());
+    let hidden = persist::hidden_files(&settings.unit, contents.files.into_iter());
     if !hidden.is_empty() {
-        caller.console.warn(&format!(
+        context.console.warn(&format!(
             "warning: `persist` hides these files of the release, which this server lacks: {}. {}",
-            named(&hidden),
-            persist::how_to_unhide(group, &settings, &hidden)
+            summarize_paths(&hidden),
+            persist::unhide_hint(group, &settings, &hidden)
         ));
     }
 }
 
 /// Names the files of a running site that would no longer be served. A release of files replaces the `whole` directory, and any other
 /// one only the entries that it has.
-fn tell_dropped(caller: &Caller, unit: &UnitConfig, released: &[PathBuf], whole: bool) {
-    let directory = Directory::new(&unit.directory, &unit.persist);
-    if directory.shown().is_some() {
+fn warn_dropped(context: &ClientContext, unit: &UnitConfig, released: &[PathBuf], whole: bool) {
+    let directory = GroupDirectory::new(&unit.directory, &unit.persist);
+    if directory.current_release().is_some() {
         return;
     }
-    let (kept, tops) =
+    let (persisted, tops) =
         (persist::paths(unit), released.iter().filter_map(|it| it.iter().next()).collect_set());
     let released = released.collect_set();
-    let mut dropped = Contents::all_of(&unit.directory).files;
+    let mut dropped = DirectoryScan::ignoring_exclusions(&unit.directory).files;
     dropped.retain(|path| {
         let is_replaced = whole || path.iter().next().is_some_and(|top| tops.contains(top));
-        is_replaced && !released.contains(path) && !kept.iter().any(|it| path.starts_with(it))
+        is_replaced && !released.contains(path) && !persisted.iter().any(|it| path.starts_with(it))
     });
     if !dropped.is_empty() {
-        caller.console.warn(&format!(
+        context.console.warn(&format!(
             "warning: these files in {} are not in the release, and will no longer be served: {}. baton keeps them in {}. To go on \
              serving uploads and the like, first add their directory to `persist` in node.toml on each server",
             unit.directory.display(),
-            text::named(&dropped),
-            directory.home_path().display()
+            text::list_paths(&dropped),
+            directory.user_data_path().display()
         ));
     }
 }

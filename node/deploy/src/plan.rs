@@ -3,21 +3,25 @@
 use baton_base::id::{GateName, GroupName, Version};
 
 use super::input::Input;
-use super::{Request, job, omissions, remote};
-use baton_api::caller::Caller;
-use baton_api::client::Client;
-use baton_api::exit::{Exit, Failed};
+use super::{DeployOptions, job, omissions, remote};
+use baton_api::client::ApiClient;
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::PlanRequest;
-use baton_api::view::{Plan, ReleaseView};
+use baton_api::view::{ReleaseView, RolloutPlan};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
-use baton_source::upload::cache::Cache;
-use baton_source::{Source, contents, definition, member};
+use baton_source::upload::cache::UploadCache;
+use baton_source::{ReleaseSource, contents, definition, monorepo};
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
-pub async fn preview(caller: &Caller, input: &Input, request: &Request) -> Result<Plan, Failed> {
-    let Request { what, group, service, version, .. } = request;
-    let mut question = PlanRequest {
+pub async fn preview(
+    context: &ClientContext,
+    input: &Input,
+    request: &DeployOptions,
+) -> Result<RolloutPlan, CommandError> {
+    let DeployOptions { what, group, service, version, .. } = request;
+    let mut plan_request = PlanRequest {
         group: group.clone(),
         release: None,
         directory: None,
@@ -28,13 +32,13 @@ pub async fn preview(caller: &Caller, input: &Input, request: &Request) -> Resul
     // A checkout vanishes with this value, and the daemon is still to read it.
     let mut source = match input {
         Input::Release(name) => {
-            question.release = Some(name.clone());
+            plan_request.release = Some(name.clone());
             None
         }
-        Input::Upload(upload) => Some(Cache::here()?.assemble(*upload)?),
+        Input::Upload(upload) => Some(UploadCache::open_default()?.assemble(*upload)?),
         Input::Files(files) => {
-            let source = files.fetch(caller, Some(group)).await?.with_build(
-                caller,
+            let source = files.fetch(context, Some(group)).await?.with_build(
+                context,
                 files.builds,
                 &files.asset,
             )?;
@@ -44,38 +48,39 @@ pub async fn preview(caller: &Caller, input: &Input, request: &Request) -> Resul
             Some(source)
         }
     };
-    let remote = caller.client.remote();
+    let remote = context.client.remote();
     if let Some(source) = &mut source {
         if remote.is_none() {
-            member::choose(caller, source, group, service.as_ref()).await?;
+            monorepo::select_member(context, source, group, service.as_ref()).await?;
         }
         version = version.or_else(|| source.version.clone());
-        omissions::tell(caller, group, &source.path, source.is_commit);
+        omissions::warn_omitted(context, group, &source.path, source.is_commit);
         match remote {
-            Some(_) if member::may_build(source) => {
-                let builder = job::find_builder(caller, group).await?.name;
-                caller.tell(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
+            Some(_) if monorepo::may_build(source) => {
+                let builder = job::find_builder(context, group).await?.name;
+                context.print_progress(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
             }
-            Some(server) => remote::check(caller, server, request, source)?,
+            Some(server) => remote::check(context, server, request, source)?,
             None => {
-                question.directory =
-                    is_complete(caller, request, source).await?.then(|| source.path.clone())
+                plan_request.directory =
+                    is_complete(context, request, source).await?.then(|| source.path.clone())
             }
         }
     }
     let spec = source.as_ref().and_then(|it| definition::spec_of(&it.path));
-    let mut plan = caller
+    let mut plan = context
         .client
-        .plan(&question)
+        .plan(&plan_request)
         .await?
-        .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::of));
-    plan.blocked = plan.blocked.or_else(|| changes::obstacle(&caller.data_dir, group, what));
+        .for_release(spec.as_ref().map(baton_api::view::ReleaseTraits::from_spec));
+    plan.blocked =
+        plan.blocked.or_else(|| changes::first_deploy_blocker(&context.data_dir, group, what));
     match contents {
         Ok(warnings) => plan.warnings.extend(warnings),
         Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
     }
     if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
-        plan.warnings.extend(taken(&caller.client, version).await?);
+        plan.warnings.extend(version_conflicts(&context.client, version).await?);
     }
     Ok(plan)
 }
@@ -83,22 +88,22 @@ pub async fn preview(caller: &Caller, input: &Input, request: &Request) -> Resul
 /// Returns whether the files would be released as they are. Otherwise says what a deployment would add, and the plan is for any new
 /// release.
 async fn is_complete(
-    caller: &Caller,
-    Request { what, group, .. }: &Request,
-    source: &Source,
-) -> Result<bool, Failed> {
+    context: &ClientContext,
+    DeployOptions { what, group, .. }: &DeployOptions,
+    source: &ReleaseSource,
+) -> Result<bool, CommandError> {
     if definition::needs_build(source)? {
-        caller.tell(|| format!("{what} has a [build], which baton deploy runs first; this plan does not know its result"));
+        context.print_progress(|| format!("{what} has a [build], which baton deploy runs first; this plan does not know its result"));
         return Ok(false);
     }
-    if definition::would_take_from_project(caller, &source.path) {
+    if definition::would_copy_from_project(context, &source.path) {
         return Ok(false);
     }
     if source.path.is_dir()
         && !source.path.join(SERVICE_FILE).exists()
-        && let Some(from) = planned(&caller.client, group, None).await?.previous
+        && let Some(from) = fetch(&context.client, group, None).await?.previous
     {
-        caller.tell(|| {
+        context.print_progress(|| {
             format!("{what} has no baton.toml; baton deploy copies that of release {from}")
         });
         return Ok(false);
@@ -107,79 +112,87 @@ async fn is_complete(
 }
 
 /// Returns a warning for each release that has this version already.
-async fn taken(client: &Client, version: &Version) -> Result<Vec<String>, Failed> {
+async fn version_conflicts(
+    client: &ApiClient,
+    version: &Version,
+) -> Result<Vec<String>, CommandError> {
     let releases = client.releases().await?;
     let same = releases.iter().filter(|it| it.version == version.as_str());
-    let warning = |it: &ReleaseView| {
-        format!("{0} {version} exists; other files of {0} need another --version", it.service)
+    let warning = |release: &ReleaseView| {
+        format!("{0} {version} exists; other files of {0} need another --version", release.service)
     };
     Ok(same.map(warning).collect())
 }
 
 /// Returns the plan for a release; without one, for any new release.
-pub async fn planned(
-    client: &Client,
+pub async fn fetch(
+    client: &ApiClient,
     group: &GroupName,
     release: Option<&str>,
-) -> Result<Plan, Failed> {
-    client.plan(&question(group, release)).await
+) -> Result<RolloutPlan, CommandError> {
+    client.plan(&new_plan_request(group, release)).await
 }
 
-/// Like [`planned`], with the consent of a request.
+/// Like [`fetch`], with the consent of a request.
 pub(super) async fn for_request(
-    caller: &Caller,
-    request: &Request,
+    context: &ClientContext,
+    request: &DeployOptions,
     release: Option<&str>,
-) -> Result<Plan, Failed> {
+) -> Result<RolloutPlan, CommandError> {
     let allow_downtime = request.allow_downtime;
-    caller.client.plan(&PlanRequest { allow_downtime, ..question(&request.group, release) }).await
+    context
+        .client
+        .plan(&PlanRequest { allow_downtime, ..new_plan_request(&request.group, release) })
+        .await
 }
 
-fn question(group: &GroupName, release: Option<&str>) -> PlanRequest {
+fn new_plan_request(group: &GroupName, release: Option<&str>) -> PlanRequest {
     let (group, release) = (group.clone(), release.map(str::to_owned));
     PlanRequest { group, release, directory: None, service: None, allow_downtime: false }
 }
 
 /// Refuses a rollout that no release could have.
-pub fn check_plan(plan: &Plan, request: &Request) -> Result<(), Failed> {
+pub fn check_plan(plan: &RolloutPlan, request: &DeployOptions) -> Result<(), CommandError> {
     if request.queue.is_none() {
         check_conflict(plan)?;
     }
     match (plan.limit, &plan.blocked) {
-        (None, Some(why)) => Err(Failed::refused(why)),
+        (None, Some(reason)) => Err(CommandError::refused(reason)),
         _ => Ok(()),
     }
 }
 
 /// Prints the plan for a release that is about to be rolled out, or refuses the release.
-pub fn announce(caller: &Caller, plan: &Plan) -> Result<(), Failed> {
+pub fn announce(context: &ClientContext, plan: &RolloutPlan) -> Result<(), CommandError> {
     check_conflict(plan)?;
     check_freeze(plan)?;
-    check_fitness(plan)?;
+    check_preflight(plan)?;
     let downtime = plan.blocked.as_ref().filter(|_| plan.only_switches && plan.limit.is_none());
-    if let Some(obstacle) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime) {
-        return Err(Failed::refused(obstacle));
+    if let Some(blocker) = plan.deleted.as_ref().or(plan.share_obstacle.as_ref()).or(downtime) {
+        return Err(CommandError::refused(blocker));
     }
-    caller.tell(|| in_words(plan));
+    context.print_progress(|| describe(plan));
     Ok(())
 }
 
 /// Refuses a release that would not start on some server.
-pub fn check_fitness(plan: &Plan) -> Result<(), Failed> {
-    plan.unfitness().map_or(Ok(()), |why| Err(Failed::refused(why)))
+pub fn check_preflight(plan: &RolloutPlan) -> Result<(), CommandError> {
+    plan.preflight_failure().map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
 }
 
-pub(super) fn check_conflict(plan: &Plan) -> Result<(), Failed> {
-    plan.conflict.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Conflict }))
+pub(super) fn check_conflict(plan: &RolloutPlan) -> Result<(), CommandError> {
+    plan.conflict
+        .clone()
+        .map_or(Ok(()), |message| Err(CommandError { message, exit: Exit::Conflict }))
 }
 
 /// Refuses a release that a freeze window holds back.
-pub fn check_freeze(plan: &Plan) -> Result<(), Failed> {
-    plan.frozen.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Frozen }))
+pub fn check_freeze(plan: &RolloutPlan) -> Result<(), CommandError> {
+    plan.frozen.clone().map_or(Ok(()), |message| Err(CommandError { message, exit: Exit::Frozen }))
 }
 
 /// Describes a plan, line by line.
-pub fn in_words(plan: &Plan) -> String {
+pub fn describe(plan: &RolloutPlan) -> String {
     let mut lines = Vec::new();
     let moving = plan.restarts.len() + plan.current.len();
     let total = moving + plan.installs.len();
@@ -248,11 +261,11 @@ pub fn in_words(plan: &Plan) -> String {
     if !plan.starting.is_empty() {
         lines.push(format!("still proving to be ready: {}", plan.starting.join(", ")));
     }
-    let out = plan.unavailable.iter().flatten().filter(|it| !plan.starting.contains(it));
-    let out = Vec::from_iter(out.map(String::as_str)).join(", ");
-    if !out.is_empty() {
+    let unavailable = plan.unavailable.iter().flatten().filter(|it| !plan.starting.contains(it));
+    let unavailable = Vec::from_iter(unavailable.map(String::as_str)).join(", ");
+    if !unavailable.is_empty() {
         let counted = if plan.is_files { "" } else { ", and counted as down" };
-        lines.push(format!("not proven to serve at the moment{counted}: {out}"));
+        lines.push(format!("not proven to serve at the moment{counted}: {unavailable}"));
     }
     lines.extend(
         plan.warnings
@@ -263,6 +276,7 @@ pub fn in_words(plan: &Plan) -> String {
             .chain(&plan.tasks_since)
             .map(|warning| format!("warning: {warning}")),
     );
-    lines.extend(plan.blocked.iter().chain(&plan.frozen).map(|why| format!("blocked: {why}")));
+    lines
+        .extend(plan.blocked.iter().chain(&plan.frozen).map(|reason| format!("blocked: {reason}")));
     lines.join("\n")
 }

@@ -5,34 +5,34 @@
 
 use std::time::{Duration, Instant};
 
-use super::Request;
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
+use super::DeployOptions;
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::Accepted;
 
 /// Pause between two attempts.
-const TRY_EVERY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Repeats `order` while another rollout is in its way, for as long as the request allows.
-pub(super) async fn in_turn<F>(
-    caller: &Caller,
-    request: &Request,
-    order: impl Fn() -> F,
-) -> Result<Accepted, Failed>
+/// Repeats `submit` while another rollout is in its way, for as long as the request allows.
+pub(super) async fn retry_on_conflict<F>(
+    context: &ClientContext,
+    request: &DeployOptions,
+    submit: impl Fn() -> F,
+) -> Result<Accepted, CommandError>
 where
-    F: Future<Output = Result<Accepted, Failed>>,
+    F: Future<Output = Result<Accepted, CommandError>>,
 {
-    let (began, mut told) = (Instant::now(), String::new());
+    let (started, mut last_message) = (Instant::now(), String::new());
     loop {
-        match order().await {
-            Err(Failed { exit: Exit::Conflict, message })
-                if request.queue.is_some_and(|most| began.elapsed() < most) =>
+        match submit().await {
+            Err(CommandError { exit: Exit::Conflict, message })
+                if request.queue.is_some_and(|timeout| started.elapsed() < timeout) =>
             {
-                if message != told {
-                    caller.tell(|| format!("waits for its turn: {message}"));
-                    told = message;
+                if message != last_message {
+                    context.print_progress(|| format!("waits for its turn: {message}"));
+                    last_message = message;
                 }
-                tokio::time::sleep(TRY_EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             result => return result,
         }

@@ -2,43 +2,43 @@
 
 use std::time::Duration;
 
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::SeedRequest;
-use baton_api::view::SeededView;
+use baton_api::view::SeedResult;
 use baton_base::id::{ChunkHash, GroupName};
-use baton_host::build_job::{Job, LOOK_EVERY};
+use baton_host::build_job::{BuildJob, POLL_INTERVAL};
 use baton_mesh::trust::credential::Credential;
-use baton_source::Source;
+use baton_source::ReleaseSource;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::build::{self, Built, Files, Wanted};
-use crate::repetition::Preflight;
-use crate::turn::Turn;
-use crate::{Request, checks, omissions, seeding};
+use crate::build::{self, BuildOutput, BuildTarget, BuiltFiles};
+use crate::release_lock::ReleaseLock;
+use crate::repeated_command::DeployPreflight;
+use crate::{DeployOptions, checks, omissions, seeding};
 
 /// Time for which finished files wait for the command of their key, and the times that it may be lost again while they are packed.
-const RETURNS_WITHIN: Duration = Duration::from_secs(3600);
-const SEEDS_MAX: usize = 3;
+const SIGNER_TIMEOUT: Duration = Duration::from_secs(3600);
+const SEED_ATTEMPTS_MAX: usize = 3;
 
 /// Process that makes a release. The sources may be the upload of a laptop.
-pub(crate) enum Maker<'a> {
+pub(crate) enum ReleaseMaker<'a> {
     /// A command whose files need no build.
-    Command(Option<ChunkHash>, Preflight),
+    Command(Option<ChunkHash>, DeployPreflight),
     /// A job with the key of this server.
-    Job(Option<ChunkHash>),
+    LocalJob(Option<ChunkHash>),
     /// A job for a key on another machine.
-    JobOfKey(Job, &'a Credential),
+    RemoteJob(BuildJob, &'a Credential),
 }
 
 /// Release that the mesh has taken.
-pub(crate) struct Made {
+pub(crate) struct AcceptedRelease {
     pub id: String,
     /// Work that puts the installed files back for the next build, and ends the turn. No rollout waits for it.
     cleanup: Option<JoinHandle<()>>,
 }
 
-impl Made {
+impl AcceptedRelease {
     /// Waits for the end of that work, and returns the id.
     pub async fn finish(self) -> String {
         if let Some(cleanup) = self.cleanup {
@@ -51,45 +51,47 @@ impl Made {
 
 /// Returns the release for a source.
 pub(crate) async fn make(
-    caller: &Caller,
-    request: &Request,
-    source: Source,
-    maker: Maker<'_>,
-) -> Result<Made, Failed> {
-    let mut turn = match maker {
-        Maker::Command(None, _) => None,
-        Maker::Command(upload, _) | Maker::Job(upload) => {
-            Some(Turn::take(caller, request, upload).await?)
+    context: &ClientContext,
+    request: &DeployOptions,
+    source: ReleaseSource,
+    maker: ReleaseMaker<'_>,
+) -> Result<AcceptedRelease, CommandError> {
+    let mut lock = match maker {
+        ReleaseMaker::Command(None, _) => None,
+        ReleaseMaker::Command(upload, _) | ReleaseMaker::LocalJob(upload) => {
+            Some(ReleaseLock::acquire(context, request, upload).await?)
         }
-        Maker::JobOfKey(..) => Some(Turn::take(caller, request, None).await?),
+        ReleaseMaker::RemoteJob(..) => Some(ReleaseLock::acquire(context, request, None).await?),
     };
-    if let Some(turn) = turn.as_ref().filter(|_| !request.is_clean)
-        && let Some(release) = turn.earlier_release(caller).await?
+    if let Some(lock) = lock.as_ref().filter(|_| !request.is_clean)
+        && let Some(release) = lock.earlier_release(context).await?
     {
-        return Ok(Made { id: release, cleanup: None });
+        return Ok(AcceptedRelease { id: release, cleanup: None });
     }
     // A job may have waited for a build whose rollout is now in its way.
     let (preflight, job, key) = match maker {
-        Maker::Command(_, preflight) => (preflight, None, None),
-        Maker::Job(_) => (Preflight::of(caller, request).await?, None, None),
-        Maker::JobOfKey(job, key) => (Preflight::of(caller, request).await?, Some(job), Some(key)),
+        ReleaseMaker::Command(_, preflight) => (preflight, None, None),
+        ReleaseMaker::LocalJob(_) => (DeployPreflight::run(context, request).await?, None, None),
+        ReleaseMaker::RemoteJob(job, key) => {
+            (DeployPreflight::run(context, request).await?, Some(job), Some(key))
+        }
     };
-    let built = match preflight.repeated_release(caller, request, &source).await? {
-        Some(release) => Built::Release(release),
+    let built = match preflight.repeated_release(context, request, &source).await? {
+        Some(release) => BuildOutput::Release(release),
         None => {
-            checks::of_sources(caller, &request.group, &source.path).await;
-            build::run(caller, &source, Wanted { key, ..request.wanted() }).await?
+            checks::check_sources(context, &request.group, &source.path).await;
+            build::run(context, &source, BuildTarget { key, ..request.build_target() }).await?
         }
     };
     let (id, files) = match built {
-        Built::Release(release) => (Ok(release), None),
-        Built::Files(mut files) => {
-            if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
-                turn.check_overtaken(caller, &request.group).await?;
+        BuildOutput::Release(release) => (Ok(release), None),
+        BuildOutput::Files(mut files) => {
+            if let Some(lock) = lock.as_ref().filter(|_| files.record.is_some()) {
+                lock.check_overtaken(context, &request.group).await?;
             }
-            checks::of_files(caller, &request.group, &files.path).inspect_err(|_| {
+            checks::check_files(context, &request.group, &files.path).inspect_err(|_| {
                 // The next attempt usually differs only in its command.
-                turn.iter().for_each(|_| files.keep_installed(caller));
+                lock.iter().for_each(|_| files.keep_installed(context));
             })?;
             let seed = SeedRequest {
                 source: files.path.clone(),
@@ -101,23 +103,24 @@ pub(crate) async fn make(
             };
             let seeding = async {
                 match job {
-                    None => seeding::run(caller, &seed).await,
-                    Some(job) => seed_for_key(caller, &seed, job, &mut turn).await,
+                    None => seeding::run(context, &seed).await,
+                    Some(job) => seed_for_key(context, &seed, job, &mut lock).await,
                 }
             };
-            let seeded = tokio::join!(warn(caller, &request.group, &mut files), seeding).1?;
-            caller.tell(|| seeding::in_words(&seeded));
-            (registered(seeded), Some(files))
+            let seeded =
+                tokio::join!(warn_about_files(context, &request.group, &mut files), seeding).1?;
+            context.print_progress(|| seeding::describe(&seeded));
+            (registered_id(seeded), Some(files))
         }
     };
-    let id = id.and_then(|id| turn.iter().try_for_each(|turn| turn.record(&id)).map(|()| id));
-    let caller = caller.clone();
+    let id = id.and_then(|id| lock.iter().try_for_each(|lock| lock.record(&id)).map(|()| id));
+    let context = context.clone();
     let cleanup = spawn_blocking(move || {
-        files.filter(|_| turn.is_some()).iter().for_each(|files| files.keep_installed(&caller));
-        drop((source, turn));
+        files.filter(|_| lock.is_some()).iter().for_each(|files| files.keep_installed(&context));
+        drop((source, lock));
     });
     match id {
-        Ok(id) => Ok(Made { id, cleanup: Some(cleanup) }),
+        Ok(id) => Ok(AcceptedRelease { id, cleanup: Some(cleanup) }),
         Err(failed) => {
             let _ = cleanup.await;
             Err(failed)
@@ -126,36 +129,40 @@ pub(crate) async fn make(
 }
 
 /// Names what will be wrong with finished files in a group. Nothing is refused, so the files are packed meanwhile.
-async fn warn(caller: &Caller, group: &GroupName, files: &mut Files) {
-    let (teller, group, path) = (caller.clone(), group.clone(), files.path.clone());
-    let omissions = spawn_blocking(move || omissions::tell(&teller, &group, &path, false));
+async fn warn_about_files(context: &ClientContext, group: &GroupName, files: &mut BuiltFiles) {
+    let (task_context, group, path) = (context.clone(), group.clone(), files.path.clone());
+    let omissions =
+        spawn_blocking(move || omissions::warn_omitted(&task_context, &group, &path, false));
     if let Some(inspection) = files.inspection.take() {
-        inspection.run(caller).await;
+        inspection.run(context).await;
     }
     if let Err(error) = omissions.await {
-        caller.console.warn(&format!("warning: the files of the release are not checked: {error}"));
+        context
+            .console
+            .warn(&format!("warning: the files of the release are not checked: {error}"));
     }
 }
 
 /// Seeds files while the command of their key is there to sign them. Other builds do not wait for one that is gone.
 async fn seed_for_key(
-    caller: &Caller,
+    context: &ClientContext,
     seed: &SeedRequest,
-    job: Job,
-    turn: &mut Option<Turn>,
-) -> Result<SeededView, Failed> {
-    let gone = || Failed::error("the command has not signed its release in time; run it again");
-    for _ in 0..SEEDS_MAX {
-        let returns = async {
+    job: BuildJob,
+    lock: &mut Option<ReleaseLock>,
+) -> Result<SeedResult, CommandError> {
+    let gone =
+        || CommandError::error("the command has not signed its release in time; run it again");
+    for _ in 0..SEED_ATTEMPTS_MAX {
+        let reconnected = async {
             while !job.is_polled() {
-                *turn = None;
-                tokio::time::sleep(LOOK_EVERY).await;
+                *lock = None;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(RETURNS_WITHIN, returns).await.map_err(|_| gone())?;
-        match seeding::run(caller, seed).await {
-            Err(Failed { exit: Exit::Error, message }) => {
-                caller.console.warn(&format!("warning: {message}"))
+        tokio::time::timeout(SIGNER_TIMEOUT, reconnected).await.map_err(|_| gone())?;
+        match seeding::run(context, seed).await {
+            Err(CommandError { exit: Exit::Error, message }) => {
+                context.console.warn(&format!("warning: {message}"))
             }
             seeded => return seeded,
         }
@@ -164,10 +171,10 @@ async fn seed_for_key(
 }
 
 /// Returns the id of a release that the mesh has taken. Another service may have a release of the same version.
-pub(crate) fn registered(seeded: SeededView) -> Result<String, Failed> {
-    let Some(why) = seeded.obstacle else { return Ok(seeded.release) };
+pub(crate) fn registered_id(seeded: SeedResult) -> Result<String, CommandError> {
+    let Some(reason) = seeded.obstacle else { return Ok(seeded.release) };
     let message = format!(
-        "the release is packed, but the rollout did not start: {why}; run the same command again"
+        "the release is packed, but the rollout did not start: {reason}; run the same command again"
     );
-    Err(Failed { message, exit: Exit::NoQuorum })
+    Err(CommandError { message, exit: Exit::NoQuorum })
 }

@@ -13,125 +13,126 @@ use baton_release::header::ReadHeader as _;
 use baton_release::origin::Origin;
 use baton_release::trust::release;
 
-use crate::orders::Chosen;
-use crate::release::registered;
-use crate::repetition::Preflight;
+use crate::commands::SelectedRelease;
+use crate::release::registered_id;
+use crate::repeated_command::DeployPreflight;
 use crate::signed::{self, NewRelease, SignedRelease};
-use crate::{Request, omissions, plan};
-use baton_api::caller::Caller;
-use baton_api::client::Client;
+use crate::{DeployOptions, omissions, plan};
+use baton_api::client::ApiClient;
 use baton_api::client::remote::{RemoteServer, Stream};
-use baton_api::exit::{Exit, Failed};
-use baton_api::remote_request::Offered;
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
+use baton_api::remote_request::OfferResponse;
 use baton_api::routes;
-use baton_api::view::{Plan, SeededView, bytes};
-use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version, since_1970};
+use baton_api::view::{RolloutPlan, SeedResult, format_bytes};
+use baton_api::wall_clock::{VERSION_ATTEMPTS, timestamp_version, unix_time};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
 use baton_rollout::legacy_text::VERSION_TAKEN;
-use baton_source::{Source, ci, definition};
+use baton_source::{ReleaseSource, ci, definition};
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that answers.
-pub fn client(servers: &[String]) -> Result<Client, Failed> {
+pub fn client(servers: &[String]) -> Result<ApiClient, CommandError> {
     let server = RemoteServer::new(servers, signed::signer(None)?, |address, signer| {
         Box::pin(async move {
-            let (node, stream) = connect(address, signer).await.map_err(Failed::error)?;
+            let (node, stream) = connect(address, signer).await.map_err(CommandError::error)?;
             Ok((node, Box::new(stream) as Box<dyn Stream>))
         })
     });
-    Ok(Client::Remote(Arc::new(server)))
+    Ok(ApiClient::Remote(Arc::new(server)))
 }
 
 /// Returns the group to which the key may deploy, if that is only one.
-pub fn only_group(server: &RemoteServer) -> Result<GroupName, Failed> {
+pub fn only_group(server: &RemoteServer) -> Result<GroupName, CommandError> {
     let Rights { deployments, groups, .. } = &server.signer().credential().rights;
     if let (Scope::Only(deployments), Scope::Only(groups)) = (deployments, groups)
         && let [only] = Vec::from_iter(deployments.union(groups))[..]
     {
         return Ok(only.clone());
     }
-    Err(Failed::refused("the key is not for exactly one group: name the group with -g"))
+    Err(CommandError::refused("the key is not for exactly one group: name the group with -g"))
 }
 
 /// Refuses finished files that the key cannot release. A plan uploads nothing, so no server can look at them.
 pub(crate) fn check(
-    caller: &Caller,
+    context: &ClientContext,
     server: &RemoteServer,
-    request: &Request,
-    source: &Source,
-) -> Result<(), Failed> {
+    request: &DeployOptions,
+    source: &ReleaseSource,
+) -> Result<(), CommandError> {
     if source.path.is_file() {
-        ReleaseFile::open(&source.path).map_err(Failed::refused)?;
-    } else if !definition::would_take_from_project(caller, &source.path) {
-        let named = check_runnable(&source.path, true).map_err(Failed::refused)?;
+        ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
+    } else if !definition::would_copy_from_project(context, &source.path) {
+        let named = check_runnable(&source.path, true).map_err(CommandError::refused)?;
         if let Some(service) = request.service.as_ref().or(named.as_ref()) {
-            release::check(server.signer().credential(), service).map_err(Failed::refused)?;
+            release::check(server.signer().credential(), service).map_err(CommandError::refused)?;
         }
     }
     Ok(())
 }
 
 /// Signs finished files as a release, and uploads it.
-pub(crate) async fn release(
-    caller: &Caller,
+pub(crate) async fn sign_and_upload(
+    context: &ClientContext,
     server: &RemoteServer,
-    request: &Request,
-    source: &Source,
-    preflight: &Preflight,
-) -> Result<Chosen, Failed> {
-    omissions::tell(caller, &request.group, &source.path, false);
-    let repeats = preflight.under_way.clone().map(|version| (version, &preflight.plan));
+    request: &DeployOptions,
+    source: &ReleaseSource,
+    preflight: &DeployPreflight,
+) -> Result<SelectedRelease, CommandError> {
+    omissions::warn_omitted(context, &request.group, &source.path, false);
+    let repeats = preflight.in_progress.clone().map(|version| (version, &preflight.plan));
     let may_queue = repeats.is_some() && request.queue.is_some();
-    match upload(caller, server, source, request, repeats).await {
+    match upload(context, server, source, request, repeats).await {
         // These are other files than those under way. A job in the queue uploads them meanwhile.
         Err(failed) if may_queue && failed.exit == Exit::Conflict => {
-            upload(caller, server, source, request, None).await
+            upload(context, server, source, request, None).await
         }
         release => release,
     }
 }
 
-/// Makes a release of the source, and sends the chunks that the mesh lacks. While a version is `under_way`, any other release is refused
+/// Makes a release of the source, and sends the chunks that the mesh lacks. While a version is `in_progress`, any other release is refused
 /// for the conflict of that plan.
 async fn upload(
-    caller: &Caller,
+    context: &ClientContext,
     server: &RemoteServer,
-    source: &Source,
-    request: &Request,
-    under_way: Option<(Version, &Plan)>,
-) -> Result<Chosen, Failed> {
-    let check = |version: Option<&Version>| match &under_way {
-        Some((present, plan)) if version != Some(present) => plan::check_conflict(plan),
+    source: &ReleaseSource,
+    request: &DeployOptions,
+    in_progress: Option<(Version, &RolloutPlan)>,
+) -> Result<SelectedRelease, CommandError> {
+    let check = |version: Option<&Version>| match &in_progress {
+        Some((current, plan)) if version != Some(current) => plan::check_conflict(plan),
         _ => Ok(()),
     };
     if source.path.is_file() {
-        let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
-        let header = file.signed.header().map_err(Failed::refused)?;
+        let file = ReleaseFile::open(&source.path).map_err(CommandError::refused)?;
+        let header = file.signed.header().map_err(CommandError::refused)?;
         check(Some(&header.version))?;
-        let answer = server.send_file(routes::upload(), &source.path, uploaded(caller)).await?;
-        return Ok(Chosen::of(&header, registered(answer)?));
+        let response =
+            server.send_file(routes::upload(), &source.path, progress_callback(context)).await?;
+        return Ok(SelectedRelease::from_header(&header, registered_id(response)?));
     }
     let commit =
         source.origin.as_ref().filter(|origin| !origin.is_modified).map(Origin::short_commit);
-    let commit = commit.map(str::parse).transpose().map_err(Failed::error)?;
+    let commit = commit.map(str::parse).transpose().map_err(CommandError::error)?;
     let named = request.version.clone().or_else(|| source.version.clone()).or(commit);
-    if let Some(version) = named.or_else(|| Some(under_way.as_ref()?.0.clone())) {
+    if let Some(version) = named.or_else(|| Some(in_progress.as_ref()?.0.clone())) {
         check(Some(&version))?;
-        return upload_as(caller, server, (source, request), version, || check(None)).await;
+        return upload_as(context, server, (source, request), version, || check(None)).await;
     }
     // A key cannot list the versions, so only the refusal shows that another command has taken this second.
     let mut taken = Vec::new();
     loop {
-        let version = date_version(taken.clone());
-        match upload_as(caller, server, (source, request), version.clone(), || Ok(())).await {
+        let version = timestamp_version(taken.clone());
+        match upload_as(context, server, (source, request), version.clone(), || Ok(())).await {
             Err(failed)
                 if failed.message.contains(VERSION_TAKEN) && taken.len() < VERSION_ATTEMPTS =>
             {
                 taken.push(version);
                 // The sequence number is the time, too, and must be higher than that of the other release.
                 tokio::time::sleep(Duration::from_millis(
-                    (1000 - since_1970().subsec_millis()).into(),
+                    (1000 - unix_time().subsec_millis()).into(),
                 ))
                 .await;
             }
@@ -142,12 +143,12 @@ async fn upload(
 
 /// Signs a directory with this version, and uploads it. `check_new` may refuse a release that the mesh does not have yet.
 async fn upload_as(
-    caller: &Caller,
+    context: &ClientContext,
     server: &RemoteServer,
-    (source, request): (&Source, &Request),
+    (source, request): (&ReleaseSource, &DeployOptions),
     version: Version,
-    check_new: impl Fn() -> Result<(), Failed>,
-) -> Result<Chosen, Failed> {
+    check_new: impl Fn() -> Result<(), CommandError>,
+) -> Result<SelectedRelease, CommandError> {
     let new = NewRelease {
         directory: source.path.clone(),
         service: request.service.clone(),
@@ -161,13 +162,13 @@ async fn upload_as(
     let release = SignedRelease::make(server.signer(), new, &std::env::temp_dir())?;
     let named = format!("{} {}", release.header().service, release.header().version);
     let file = release.temporary_file();
-    release.write(Some(&Bitmap::empty(release.chunks())), &file)?;
+    release.write(Some(&Bitmap::empty(release.chunk_count())), &file)?;
     let chunks = match server
         .send_file(routes::offer(), &file, |_, _| {})
         .await
         .or_else(|failed| check_new().and(Err(failed)))?
     {
-        Offered::Known { release: id, is_identical } => {
+        OfferResponse::Known { release: id, is_identical } => {
             if !is_identical
                 && request.version.is_none()
                 && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
@@ -181,51 +182,51 @@ async fn upload_as(
                 }
             };
             let text = format!("release {named} is in the mesh already{files}");
-            if is_identical || caller.console.is_for_people() {
-                caller.tell(|| text);
+            if is_identical || context.console.is_human_readable() {
+                context.print_progress(|| text);
             } else {
                 // A CI job must also learn that its own files are not deployed.
-                caller.console.warn(&format!("warning: {text}"));
+                context.console.warn(&format!("warning: {text}"));
             }
-            return Ok(Chosen::of(release.header(), id.to_string()));
+            return Ok(SelectedRelease::from_header(release.header(), id.to_string()));
         }
-        Offered::Missing(chunks) => check_new().map(|()| chunks)?,
+        OfferResponse::Missing(chunks) => check_new().map(|()| chunks)?,
     };
-    let seeded = match send(caller, server, &release, &chunks, &file).await {
+    let seeded = match send(context, server, &release, &chunks, &file).await {
         // Some of the chunks that the server had are gone or damaged by now.
         Err(failed) if failed.exit == Exit::Conflict && !chunks.is_full() => {
-            send(caller, server, &release, &Bitmap::full(release.chunks()), &file).await
+            send(context, server, &release, &Bitmap::full(release.chunk_count()), &file).await
         }
         result => result,
     };
-    Ok(Chosen::of(release.header(), registered(seeded?)?))
+    Ok(SelectedRelease::from_header(release.header(), registered_id(seeded?)?))
 }
 
 async fn send(
-    caller: &Caller,
+    context: &ClientContext,
     server: &RemoteServer,
     release: &SignedRelease,
     chunks: &Bitmap,
     file: &Path,
-) -> Result<SeededView, Failed> {
+) -> Result<SeedResult, CommandError> {
     release.write(Some(chunks), file)?;
-    let size = file.metadata().map_err(Failed::error)?.len();
+    let size = file.metadata().map_err(CommandError::error)?.len();
     let header = release.header();
-    caller.tell(|| {
+    context.print_progress(|| {
         format!(
             "release {} {} ({} files, {}): uploading {}",
             header.service,
             header.version,
             header.files,
-            bytes(header.size_bytes),
-            bytes(size)
+            format_bytes(header.size_bytes),
+            format_bytes(size)
         )
     });
-    server.send_file(routes::upload(), file, uploaded(caller)).await
+    server.send_file(routes::upload(), file, progress_callback(context)).await
 }
 
 /// Returns the function that shows the progress of an upload.
-fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
-    let meter = caller.console.meter();
+fn progress_callback(context: &ClientContext) -> impl Fn(u64, u64) + Send + Sync + use<> {
+    let meter = context.console.progress_bar();
     move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
 }

@@ -12,29 +12,29 @@ use baton_release::origin::Origin;
 use baton_release::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
-use baton_api::exit::Failed;
-use baton_api::wall_clock::since_1970;
+use baton_api::exit::CommandError;
+use baton_api::wall_clock::unix_time;
 use baton_files::access;
 use baton_files::runnable::check_runnable;
-use baton_host::store::{PackRequest, Packed, Store};
+use baton_host::store::{PackRequest, PackedRelease, Store};
 
 /// Environment variable with the text of the key.
 const KEY_VARIABLE: &str = "BATON_KEY";
 
 /// Reads the key from the file, or from the environment.
-pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
+pub fn signer(file: Option<&Path>) -> Result<Signer, CommandError> {
     let text = match file {
         Some(path) => std::fs::File::open(path).and_then(baton_files::file::read_secret)
-            .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?,
+            .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))?,
         // GitHub Actions gives a step an empty text for a secret that it does not know.
         None => std::env::var(KEY_VARIABLE).ok().filter(|text| !text.trim().is_empty()).ok_or_else(|| {
-            Failed::refused(format!(
+            CommandError::refused(format!(
                 "the variable {KEY_VARIABLE} is not set, or empty: pass the secret of the CI system to this step. To make a key, run \
                  baton key new on the server that founded the mesh"
             ))
         })?,
     };
-    text.parse().map_err(Failed::refused)
+    text.parse().map_err(CommandError::refused)
 }
 
 /// Directory that is to become a release.
@@ -52,21 +52,21 @@ pub struct NewRelease {
 /// Release that was made and signed on a machine outside the mesh, in a temporary store.
 pub struct SignedRelease {
     store: Store,
-    packed: Packed,
+    packed: PackedRelease,
     scratch: TempDir,
 }
 
 impl SignedRelease {
-    /// Makes a release of a directory, and signs it. The temporary store is in the directory `beside`.
-    pub fn make(signer: &Signer, new: NewRelease, beside: &Path) -> Result<Self, Failed> {
-        let now = since_1970().as_secs();
+    /// Makes a release of a directory, and signs it. The temporary store is in the directory `parent`.
+    pub fn make(signer: &Signer, new: NewRelease, parent: &Path) -> Result<Self, CommandError> {
+        let now = unix_time().as_secs();
         let credential = signer.credential();
         if credential.is_expired_at(UnixTime(now)) {
-            return Err(Failed::refused(ReleaseError::Expired(credential.name.clone())));
+            return Err(CommandError::refused(ReleaseError::Expired(credential.name.clone())));
         }
-        let named = check_runnable(&new.directory, true).map_err(Failed::refused)?;
+        let named = check_runnable(&new.directory, true).map_err(CommandError::refused)?;
         if let Some(service) = new.service.as_ref().or(named.as_ref()) {
-            release::check(credential, service).map_err(Failed::refused)?;
+            release::check(credential, service).map_err(CommandError::refused)?;
         }
         let request = PackRequest {
             source: new.directory,
@@ -80,14 +80,14 @@ impl SignedRelease {
             except: Vec::new(),
             known: Vec::new(),
         };
-        let scratch = access::temporary_directory(beside, ".baton-sign-");
-        let scratch =
-            scratch.map_err(|error| Failed::refused(format!("{}: {error}", beside.display())))?;
-        let store = Store::open(scratch.path()).map_err(Failed::error)?;
-        let packed = store.pack(&request, &|_| {}).map_err(Failed::refused)?;
+        let scratch = access::temporary_directory(parent, ".baton-sign-");
+        let scratch = scratch
+            .map_err(|error| CommandError::refused(format!("{}: {error}", parent.display())))?;
+        let store = Store::open(scratch.path()).map_err(CommandError::error)?;
+        let packed = store.pack(&request, &|_| {}).map_err(CommandError::refused)?;
         let signatures = signer.sign_frame(packed.signed.bytes.clone()).signatures;
         let release = Self { store, packed, scratch };
-        release.store.set_signatures(release.id(), signatures).map_err(Failed::error)?;
+        release.store.set_signatures(release.id(), signatures).map_err(CommandError::error)?;
         Ok(release)
     }
 
@@ -102,20 +102,20 @@ impl SignedRelease {
     }
 
     /// Returns the number of distinct chunks.
-    pub fn chunks(&self) -> u32 {
+    pub fn chunk_count(&self) -> u32 {
         u32::try_from(self.packed.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
     }
 
     /// Writes the release to a file, complete or not at all, with all its chunks or only these.
-    pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), Failed> {
+    pub fn write(&self, chunks: Option<&Bitmap>, file: &Path) -> Result<(), CommandError> {
         let new = self.scratch.path().join("new.release");
         let written = match chunks {
             Some(chunks) => self.store.export_chunks(self.id(), chunks, &new),
             None => self.store.export(self.id(), &new),
         };
-        written.map_err(Failed::refused)?;
+        written.map_err(CommandError::refused)?;
         std::fs::rename(new, file)
-            .map_err(|error| Failed::refused(format!("{}: {error}", file.display())))
+            .map_err(|error| CommandError::refused(format!("{}: {error}", file.display())))
     }
 
     /// Returns a path for a temporary file, which is removed together with the release.

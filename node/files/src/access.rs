@@ -1,7 +1,7 @@
 //! The one place at which baton makes files and directories, and gives them their modes.
 //!
 //! The mode never depends on the umask, or on the default of a library. A file has it from its first byte on. A file that is to get the
-//! mode of a release, or of another file, begins as [`Access::Private`].
+//! mode of a release, or of another file, begins as [`FileAccess::Private`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -13,11 +13,11 @@ use tempfile::{NamedTempFile, TempDir};
 
 /// Users who may use a file or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum FileAccess {
     /// Only the owner: state, keys, variables, sources, builds and archives.
     Private,
     /// Others can reach a path below the directory, and cannot list it. Services run as other users, and need their releases.
-    Passable,
+    Traversable,
     /// Everybody reads: units, files of balancers and packages. Also the files of a source, inside a private directory, because their
     /// modes become those of the release.
     Public,
@@ -25,7 +25,7 @@ pub enum Access {
     Shared,
 }
 
-impl Access {
+impl FileAccess {
     /// Returns the mode of a file.
     pub const fn file_mode(self) -> u32 {
         self.directory_mode() & 0o666
@@ -35,69 +35,71 @@ impl Access {
     pub const fn directory_mode(self) -> u32 {
         match self {
             Self::Private => 0o700,
-            Self::Passable => 0o711,
+            Self::Traversable => 0o711,
             Self::Public => 0o755,
             Self::Shared => 0o777,
         }
     }
 
     /// Makes a directory, which must not exist yet.
-    pub fn new_directory(self, path: impl AsRef<Path>) -> io::Result<()> {
-        new_directory_with(path.as_ref(), self.directory_mode())
+    pub fn create_new_directory(self, path: impl AsRef<Path>) -> io::Result<()> {
+        create_directory_with_mode(path.as_ref(), self.directory_mode())
     }
 
     /// Makes a directory, unless it exists. Missing parents are public, because they may be parents of other things, too.
-    pub fn directory(self, path: impl AsRef<Path>) -> io::Result<()> {
+    pub fn ensure_directory(self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         if path.as_os_str().is_empty() || path.is_dir() {
             return Ok(());
         }
-        path.parent().map_or(Ok(()), |parent| Self::Public.directory(parent))?;
-        match self.new_directory(path) {
+        path.parent().map_or(Ok(()), |parent| Self::Public.ensure_directory(parent))?;
+        match self.create_new_directory(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
             made => made,
         }
     }
 
     /// Makes a file, which must not exist yet. This follows no link.
-    pub fn new_file(self, path: impl AsRef<Path>) -> io::Result<File> {
+    pub fn create_new_file(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().write(true).create_new(true), path.as_ref())
     }
 
     /// Makes a file, or empties it.
-    pub fn file(self, path: impl AsRef<Path>) -> io::Result<File> {
+    pub fn create_file(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().write(true).create(true).truncate(true), path.as_ref())
     }
 
     /// Opens a file to read, write or lock it, and makes it if it is missing.
-    pub fn kept_file(self, path: impl AsRef<Path>) -> io::Result<File> {
+    pub fn open_or_create(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().read(true).write(true).create(true), path.as_ref())
     }
 
-    /// Like [`Self::kept_file`], for writes at the end.
-    pub fn log_file(self, path: impl AsRef<Path>) -> io::Result<File> {
+    /// Like [`Self::open_or_create`], for writes at the end.
+    pub fn open_for_append(self, path: impl AsRef<Path>) -> io::Result<File> {
         self.open(File::options().append(true).create(true), path.as_ref())
     }
 
     /// Makes a file with these bytes, or replaces its content.
     pub fn write(self, path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Result<()> {
-        self.file(path)?.write_all(bytes.as_ref())
+        self.create_file(path)?.write_all(bytes.as_ref())
     }
 
     /// Opens a file with these options, and gives it the mode. An earlier version may have made it with another one.
     pub fn open(self, options: &mut OpenOptions, path: &Path) -> io::Result<File> {
         let file = options.mode(self.file_mode()).open(path)?;
-        let found = file.metadata()?;
+        let metadata = file.metadata()?;
         // A person may have named a device, such as /dev/stdout.
-        if found.is_file() && found.permissions().mode() & 0o777 != self.file_mode() {
-            unless_without_modes(file.set_permissions(Permissions::from_mode(self.file_mode())))?;
+        if metadata.is_file() && metadata.permissions().mode() & 0o777 != self.file_mode() {
+            ignore_unsupported_modes(
+                file.set_permissions(Permissions::from_mode(self.file_mode())),
+            )?;
         }
         Ok(file)
     }
 
     /// Gives an existing directory the mode.
     pub fn set_on_directory(self, path: &Path) -> io::Result<()> {
-        unless_without_modes(fs::set_permissions(
+        ignore_unsupported_modes(fs::set_permissions(
             path,
             Permissions::from_mode(self.directory_mode()),
         ))
@@ -115,7 +117,7 @@ impl Access {
 }
 
 /// Makes a directory with the mode that a release gives to it.
-pub fn new_directory_with(path: &Path, mode: u32) -> io::Result<()> {
+pub fn create_directory_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().mode(mode).create(path)?;
     let made = path.symlink_metadata()?.permissions().mode() & 0o7777;
     if made & mode == mode {
@@ -124,23 +126,23 @@ pub fn new_directory_with(path: &Path, mode: u32) -> io::Result<()> {
     // The umask has taken bits away. The owner of the parent could have put a link in the place of the directory.
     let directory =
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
-    unless_without_modes(directory.set_permissions(Permissions::from_mode(made | mode)))
+    ignore_unsupported_modes(directory.set_permissions(Permissions::from_mode(made | mode)))
 }
 
 /// Makes a private directory below an open one, with one system call. A umask could only take rights from its owner.
-pub fn new_directory_in(directory: &File, path: &Path) -> io::Result<()> {
+pub fn create_directory_at(directory: &File, path: &Path) -> io::Result<()> {
     Ok(mkdirat(directory, path, Mode::RWXU)?)
 }
 
 /// Makes a file below an open directory, with the mode that a release gives to it. It must not exist yet.
-pub fn new_file_with(directory: &File, path: &Path, mode: u32) -> io::Result<File> {
+pub fn create_file_at(directory: &File, path: &Path, mode: u32) -> io::Result<File> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let file = File::from(openat(directory, path, flags, Mode::RUSR | Mode::WUSR)?);
     file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
 }
 
 /// Accepts the refusal of a file system that has no modes, such as that of a USB stick or of Windows.
-fn unless_without_modes(changed: io::Result<()>) -> io::Result<()> {
+fn ignore_unsupported_modes(changed: io::Result<()>) -> io::Result<()> {
     match changed {
         Err(error)
             if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported) =>
@@ -153,13 +155,13 @@ fn unless_without_modes(changed: io::Result<()>) -> io::Result<()> {
 
 /// Makes a private directory in `parent`, which vanishes when it is dropped.
 pub fn temporary_directory(parent: impl AsRef<Path>, prefix: &str) -> io::Result<TempDir> {
-    let mode = Permissions::from_mode(Access::Private.directory_mode());
+    let mode = Permissions::from_mode(FileAccess::Private.directory_mode());
     tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(parent)
 }
 
 /// Makes a private file in `parent`, which vanishes when it is dropped.
 pub fn temporary_file(parent: impl AsRef<Path>, prefix: &str) -> io::Result<NamedTempFile> {
-    let mode = Permissions::from_mode(Access::Private.file_mode());
+    let mode = Permissions::from_mode(FileAccess::Private.file_mode());
     tempfile::Builder::new().prefix(prefix).permissions(mode).tempfile_in(parent)
 }
 
@@ -179,10 +181,10 @@ mod tests {
             rustix::process::umask(umask.into());
             let root = temporary_directory(std::env::temp_dir(), "modes-").unwrap();
             let path = |name: &str| root.path().join(name);
-            Access::Private.directory(path("parent/state")).unwrap();
-            Access::Public.write(path("unit"), "text").unwrap();
-            Access::Public.write(path("archive"), "of an earlier version").unwrap();
-            Access::Private.file(path("archive")).unwrap();
+            FileAccess::Private.ensure_directory(path("parent/state")).unwrap();
+            FileAccess::Public.write(path("unit"), "text").unwrap();
+            FileAccess::Public.write(path("archive"), "of an earlier version").unwrap();
+            FileAccess::Private.create_file(path("archive")).unwrap();
             let modes = ["", "parent", "parent/state", "unit", "archive"]
                 .map(|name| path(name).metadata().unwrap().permissions().mode() & 0o777);
             assert_eq!(modes, [0o700, 0o755, 0o700, 0o644, 0o600], "{umask:o}");

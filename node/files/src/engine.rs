@@ -1,6 +1,6 @@
 //! Docker and podman, by the commands that they have in common.
 
-use crate::access::Access;
+use crate::access::FileAccess;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -11,32 +11,32 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// Directories in which packages install an engine.
-const DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/snap/bin"];
+const INSTALL_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/snap/bin"];
 
 /// Program to which the commands of all snaps are links.
-const SNAP: &str = "snap";
+const SNAP_BINARY: &str = "snap";
 
 /// Time limit for an answer. An engine that has just started stops its old containers first.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for loading or saving an image: enough for 20 GiB on a slow disk.
-const COPIES_WITHIN: Duration = Duration::from_secs(30 * 60);
+const IMAGE_COPY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Configuration of the system's containerd, and the bytes of it that are read.
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
-const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
+const CONTAINERD_CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Program that runs containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Engine {
+pub enum ContainerEngine {
     /// Docker, whose client talks to a daemon.
     Docker,
     /// podman.
     Podman,
 }
 
-impl Engine {
+impl ContainerEngine {
     /// All engines.
     pub const ALL: [Self; 2] = [Self::Docker, Self::Podman];
 
@@ -44,9 +44,10 @@ impl Engine {
     ///
     /// # Errors
     /// The engine is not installed.
-    pub fn program(self) -> Result<PathBuf, String> {
+    pub fn executable(self) -> Result<PathBuf, String> {
         let search_path = std::env::var_os("PATH").unwrap_or_default();
-        let directories = std::env::split_paths(&search_path).chain(DIRECTORIES.map(PathBuf::from));
+        let directories =
+            std::env::split_paths(&search_path).chain(INSTALL_DIRECTORIES.map(PathBuf::from));
         let paths = directories.map(|directory| directory.join(self.to_string()));
         // Ubuntu's installer offers Docker as a snap, which stays when a package is added.
         let found = paths.filter(|path| path.is_absolute() && path.is_file());
@@ -54,8 +55,8 @@ impl Engine {
     }
 
     /// Returns why the engine cannot run a release, although it is installed.
-    pub fn obstacle(self) -> Option<String> {
-        self.program().is_ok_and(|path| is_snap(&path)).then(|| {
+    pub fn blocker(self) -> Option<String> {
+        self.executable().is_ok_and(|path| is_snap(&path)).then(|| {
             format!(
                 "{self} is installed as a snap, which cannot read the files with a release's variables. Install it from a package \
                  instead, such as docker.io"
@@ -67,14 +68,14 @@ impl Engine {
     ///
     /// # Errors
     /// The command has failed, for the reason that the engine gives.
-    pub async fn ask(self, arguments: &[&str]) -> Result<String, String> {
-        self.run(arguments, (Stdio::null(), Stdio::piped()), ANSWERS_WITHIN).await
+    pub async fn query(self, arguments: &[&str]) -> Result<String, String> {
+        self.run(arguments, (Stdio::null(), Stdio::piped()), COMMAND_TIMEOUT).await
     }
 
     /// Stops a container, which takes as long as the container's own `stop_timeout` allows.
     ///
     /// # Errors
-    /// As [`Engine::ask`].
+    /// As [`ContainerEngine::query`].
     pub async fn stop(self, container: &str) -> Result<(), String> {
         self.run(&["stop", container], (Stdio::null(), Stdio::null()), Duration::MAX)
             .await
@@ -84,36 +85,40 @@ impl Engine {
     /// Writes an image to an archive.
     ///
     /// # Errors
-    /// As [`Engine::ask`].
+    /// As [`ContainerEngine::query`].
     pub async fn save(self, image: &str, archive: &Path) -> Result<(), String> {
         // Through a pipe, because a snap has a /var/tmp of its own.
-        let unwritten = |error: std::io::Error| format!("{}: {error}", archive.display());
-        let mut file = Access::Private.file(archive).map_err(unwritten)?;
-        let (mut bytes, pipe) = std::io::pipe().map_err(unwritten)?;
+        let write_error = |error: std::io::Error| format!("{}: {error}", archive.display());
+        let mut file = FileAccess::Private.create_file(archive).map_err(write_error)?;
+        let (mut bytes, pipe) = std::io::pipe().map_err(write_error)?;
         let copied = tokio::task::spawn_blocking(move || std::io::copy(&mut bytes, &mut file));
-        let saved =
-            self.run(&["save", "--", image], (Stdio::null(), pipe.into()), COPIES_WITHIN).await;
+        let saved = self
+            .run(&["save", "--", image], (Stdio::null(), pipe.into()), IMAGE_COPY_TIMEOUT)
+            .await;
         // A full disk closes the pipe, and is the cause if the engine fails, too.
-        copied.await.map_err(|error| error.to_string())?.map_err(unwritten)?;
+        copied.await.map_err(|error| error.to_string())?.map_err(write_error)?;
         saved.map(drop)
     }
 
     /// Runs a command that writes a tar archive to a pipe.
-    pub async fn send(self, arguments: &[&str], archive: Stdio) -> Result<(), String> {
-        self.run(arguments, (Stdio::null(), archive), COPIES_WITHIN).await.map(drop)
+    pub async fn stream_archive(self, arguments: &[&str], archive: Stdio) -> Result<(), String> {
+        self.run(arguments, (Stdio::null(), archive), IMAGE_COPY_TIMEOUT).await.map(drop)
     }
 
     pub(crate) async fn load(self, archive: Stdio) -> Result<(), String> {
-        self.run(&["load", "--quiet"], (archive, Stdio::piped()), COPIES_WITHIN).await.map(drop)
+        self.run(&["load", "--quiet"], (archive, Stdio::piped()), IMAGE_COPY_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Returns the directory in which the engine keeps its images.
-    pub async fn storage(self) -> Result<PathBuf, String> {
+    pub async fn storage_directory(self) -> Result<PathBuf, String> {
         if self == Self::Podman {
-            return self.ask(&["info", "--format={{.Store.GraphRoot}}"]).await.map(PathBuf::from);
+            return self.query(&["info", "--format={{.Store.GraphRoot}}"]).await.map(PathBuf::from);
         }
-        let info = self.ask(&["info", "--format={{.DockerRootDir}}\n{{.DriverStatus}}"]).await?;
-        let config = super::saved::read(Path::new(CONTAINERD_CONFIG), CONFIG_BYTES_MAX);
+        let info = self.query(&["info", "--format={{.DockerRootDir}}\n{{.DriverStatus}}"]).await?;
+        let config =
+            super::text_file::read(Path::new(CONTAINERD_CONFIG), CONTAINERD_CONFIG_BYTES_MAX);
         Ok(docker_storage(&info, &config.unwrap_or_default()))
     }
 
@@ -121,11 +126,12 @@ impl Engine {
         self,
         arguments: &[&str],
         (input, output): (Stdio, Stdio),
-        within: Duration,
+        timeout_duration: Duration,
     ) -> Result<String, String> {
-        let failed =
-            |why: &str| format!("{self} {}: {}", arguments.first().unwrap_or(&""), why.trim());
-        let child = Command::new(self.program()?)
+        let failed = |reason: &str| {
+            format!("{self} {}: {}", arguments.first().unwrap_or(&""), reason.trim())
+        };
+        let child = Command::new(self.executable()?)
             .args(arguments)
             .stdin(input)
             .stdout(output)
@@ -133,9 +139,9 @@ impl Engine {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(&error.to_string()))?;
-        let output = timeout(within, child.wait_with_output())
+        let output = timeout(timeout_duration, child.wait_with_output())
             .await
-            .map_err(|_| failed(&format!("no answer within {within:?}")))?;
+            .map_err(|_| failed(&format!("no answer within {timeout_duration:?}")))?;
         let output = output.map_err(|error| failed(&error.to_string()))?;
         match (output.status.success(), output.stderr.is_empty()) {
             (true, _) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
@@ -145,8 +151,8 @@ impl Engine {
     }
 }
 
-fn is_snap(program: &Path) -> bool {
-    program.canonicalize().is_ok_and(|path| path.ends_with(SNAP))
+fn is_snap(executable: &Path) -> bool {
+    executable.canonicalize().is_ok_and(|path| path.ends_with(SNAP_BINARY))
 }
 
 /// With the image store of containerd, the default since Docker 29, the images are in the directory of containerd. That lies below
@@ -162,7 +168,7 @@ fn docker_storage(info: &str, containerd_config: &str) -> PathBuf {
     config.get("root").and_then(|it| it.as_str()).unwrap_or("/var/lib/containerd").into()
 }
 
-impl fmt::Display for Engine {
+impl fmt::Display for ContainerEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Docker => "docker",
@@ -171,7 +177,7 @@ impl fmt::Display for Engine {
     }
 }
 
-impl FromStr for Engine {
+impl FromStr for ContainerEngine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -187,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_image_store_of_containerd_is_not_in_the_directory_of_docker() {
+    fn containerd_image_store_is_found_outside_the_docker_directory() {
         let storage =
             |driver: &str, config| docker_storage(&format!("/data/docker\n{driver}"), config);
         assert_eq!(storage("[[Backing Filesystem extfs]]", ""), Path::new("/data/docker"));

@@ -51,7 +51,7 @@ pub enum StoreError {
     Unknown(ReleaseId),
     /// The release is not complete yet.
     #[error("release {} is not staged: {missing} chunks are missing", .release.short())]
-    NotWhole {
+    NotStaged {
         /// The release.
         release: ReleaseId,
         /// Chunks that are still missing.
@@ -70,7 +70,7 @@ pub enum StoreError {
     },
     /// Bytes from elsewhere do not match the chunk. Nothing was written.
     #[error("the bytes for chunk {index} of release {} do not match its hash", .release.short())]
-    WrongBytes {
+    ChunkHashMismatch {
         /// The release.
         release: ReleaseId,
         /// Number of the chunk that they were sent as.
@@ -78,7 +78,7 @@ pub enum StoreError {
     },
     /// Bytes on this disk have changed since they were written.
     #[error("{path}: the bytes from {offset} on have changed on the disk", path = .path.display())]
-    Rot {
+    Corrupted {
         /// The file.
         path: PathBuf,
         /// Offset at which the chunk starts.
@@ -121,7 +121,7 @@ pub enum SourceError {
     NoReleaseFile,
     /// The release file is not complete.
     #[error("ends too early; copy the file again")]
-    Cut,
+    Truncated,
     /// The release file leaves out chunks that this host no longer has in an older release.
     #[error("lacks chunks that were here before; deploy again")]
     Incomplete,
@@ -138,16 +138,16 @@ pub enum SourceError {
     NotUtf8,
     /// An entry is no file, directory or link.
     #[error("is a {0}; a release has only files, directories and links")]
-    Special(&'static str),
+    SpecialFile(&'static str),
     /// The directory holds the store, so a release of it would hold every release before it.
     #[error("holds baton's own data directory")]
-    HoldsStore,
+    ContainsStore,
     /// There are more entries than allowed.
     #[error("has more than {0} entries")]
-    TooMany(usize),
+    TooManyEntries(usize),
     /// The `baton.toml` is a link to a file elsewhere, or no file.
     #[error("is not a file of this directory")]
-    NoOwnFile,
+    SpecNotInDirectory,
     /// The directory changed while it was copied.
     #[error("changed while it was read; release a directory that nothing writes to")]
     Changed,
@@ -181,7 +181,7 @@ pub enum SourceError {
     #[error(
         "is missing, but run.command in baton.toml starts it. If its [build] makes the program: baton deploy DIRECTORY --build"
     )]
-    NoProgram,
+    NoExecutable,
     /// The program that `baton.toml` names is not a file that can be run.
     #[error("is not executable, but run.command in baton.toml starts it: chmod +x")]
     NotExecutable,
@@ -189,12 +189,12 @@ pub enum SourceError {
     #[error(
         "is no program. In baton.toml, give each word of a command its own quotes, such as [\"sleep\", \"100\"]"
     )]
-    SeveralWords,
+    UnsplitCommand,
     /// A script cannot start because of its line ends.
     #[error(
         "has the line ends of Windows, with which Linux cannot start a script. Save it with LF, or run dos2unix on it"
     )]
-    LineEnds,
+    WindowsLineEndings,
     /// The service is not named.
     #[error("names no service: write service = \"name\" in baton.toml, or give the name")]
     NoService,
@@ -232,18 +232,18 @@ impl StoreError {
 }
 
 /// Adds the operation and the path to an error of the operating system.
-pub trait At<T> {
+pub trait IoContext<T> {
     /// Names the `action` that has failed on `path`.
     fn at(self, action: &'static str, path: &Path) -> Result<T, StoreError>;
 }
 
-impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
+impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
     fn at(self, action: &'static str, path: &Path) -> Result<T, StoreError> {
         self.map_err(|cause| StoreError::Io { action, path: path.to_owned(), cause: cause.into() })
     }
 }
 
 /// Returns a path in the tree of a release.
-pub fn in_tree(tree: &Path, path: &SafePath) -> PathBuf {
+pub fn path_in_tree(tree: &Path, path: &SafePath) -> PathBuf {
     tree.join(path.as_str())
 }

@@ -1,6 +1,6 @@
 //! Comparison of files, and the one way to replace a file. After a crash, the file has either the old or the new bytes.
 
-use crate::access::Access;
+use crate::access::FileAccess;
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// Bytes that are compared at a time.
-const BLOCK_BYTES: usize = 64 * 1024;
+const COMPARE_BLOCK_BYTES: usize = 64 * 1024;
 
 /// Links that one path may lead through, as in the kernel.
 pub const LINKS_MAX: u32 = 40;
@@ -33,16 +33,16 @@ pub fn read_secret(input: impl io::Read) -> io::Result<String> {
 /// Returns whether two files have the same content.
 pub fn has_same_bytes(a: &Path, b: &Path) -> io::Result<bool> {
     let (mut a, mut b) = (File::open(a)?, File::open(b)?);
-    let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
+    let (mut block_a, mut block_b) = (Vec::new(), Vec::new());
     loop {
-        of_a.clear();
-        of_b.clear();
-        (&mut a).take(BLOCK_BYTES as u64).read_to_end(&mut of_a)?;
-        (&mut b).take(BLOCK_BYTES as u64).read_to_end(&mut of_b)?;
-        if of_a != of_b {
+        block_a.clear();
+        block_b.clear();
+        (&mut a).take(COMPARE_BLOCK_BYTES as u64).read_to_end(&mut block_a)?;
+        (&mut b).take(COMPARE_BLOCK_BYTES as u64).read_to_end(&mut block_b)?;
+        if block_a != block_b {
             return Ok(false);
         }
-        if of_a.is_empty() {
+        if block_a.is_empty() {
             return Ok(true);
         }
     }
@@ -66,28 +66,28 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
 
 /// Way in which a file is replaced. Readers, and a process that is killed, leave either the old or the new bytes.
 #[derive(Clone, Copy)]
-pub struct Replacement {
+pub struct AtomicWriter {
     /// Mode of the new file; `None` for the owner and the mode of the old one.
-    pub access: Option<Access>,
+    pub access: Option<FileAccess>,
     /// Whether the new bytes must outlast a power cut. Without that, the file can be empty after one.
     pub is_durable: bool,
 }
 
 /// Change of the disk during a replacement, for the store's simulation of power cuts.
 #[allow(missing_docs)]
-pub enum Step<'a> {
+pub enum ReplaceStep<'a> {
     Removed(&'a Path),
     Written(&'a Path),
     Synced(&'a Path),
     Renamed(&'a Path, &'a Path),
 }
 
-impl Replacement {
+impl AtomicWriter {
     /// Replacement of a person's file.
-    pub const AS_IT_WAS: Self = Self { access: None, is_durable: true };
+    pub const KEEP_PERMISSIONS: Self = Self { access: None, is_durable: true };
 
     /// Returns the durable replacement by a file with this mode.
-    pub const fn with(access: Access) -> Self {
+    pub const fn durable(access: FileAccess) -> Self {
         Self { access: Some(access), is_durable: true }
     }
 
@@ -96,69 +96,69 @@ impl Replacement {
         self.write_checked(file, bytes, |_| Ok(()), |_| {})
     }
 
-    /// Like [`Self::write`], if `check` accepts the new file, which lies beside the old one until then. `seen` gets each step.
+    /// Like [`Self::write`], if `check` accepts the new file, which lies beside the old one until then. `on_step` gets each step.
     pub fn write_checked(
         self,
         file: &Path,
         bytes: &[u8],
         check: impl FnOnce(&Path) -> io::Result<()>,
-        mut seen: impl FnMut(Step<'_>),
+        mut on_step: impl FnMut(ReplaceStep<'_>),
     ) -> io::Result<()> {
         let mut new = OsString::from(file);
         new.push(".baton-new");
         let new = Path::new(&new);
         // The directory may belong to another user. Only a new file is sure not to be a link to some other file.
         match std::fs::remove_file(new) {
-            Ok(()) => seen(Step::Removed(new)),
+            Ok(()) => on_step(ReplaceStep::Removed(new)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) => {}
         }
-        let mut open = self.access.unwrap_or(Access::Private).new_file(new)?;
-        open.write_all(bytes)?;
+        let mut temporary = self.access.unwrap_or(FileAccess::Private).create_new_file(new)?;
+        temporary.write_all(bytes)?;
         if self.access.is_none() {
-            take_over(&open, file)?;
+            copy_owner_and_mode(&temporary, file)?;
         }
-        seen(Step::Written(new));
+        on_step(ReplaceStep::Written(new));
         if self.is_durable {
-            open.sync_all()?;
-            seen(Step::Synced(new));
+            temporary.sync_all()?;
+            on_step(ReplaceStep::Synced(new));
         }
-        if let Err(refusal) = check(new) {
-            return std::fs::remove_file(new).and(Err(refusal));
+        if let Err(error) = check(new) {
+            return std::fs::remove_file(new).and(Err(error));
         }
         std::fs::rename(new, file)?;
-        seen(Step::Renamed(new, file));
+        on_step(ReplaceStep::Renamed(new, file));
         if self.is_durable {
             let directory =
                 file.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
             File::open(directory)?.sync_all()?;
-            seen(Step::Synced(directory));
+            on_step(ReplaceStep::Synced(directory));
         }
         Ok(())
     }
 }
 
 /// Gives a new file the owner and the mode of an old one; if there is none, a mode for all readers.
-fn take_over(new: &File, old: &Path) -> io::Result<()> {
+fn copy_owner_and_mode(new: &File, old: &Path) -> io::Result<()> {
     let old = std::fs::metadata(old).ok();
     if let Some(old) = &old {
         // A service may read its file by its group. Only root can give a file away, so for other users this is an attempt.
         let _ = std::os::unix::fs::fchown(new, Some(old.uid()), Some(old.gid()));
     }
     new.set_permissions(
-        old.map_or(Permissions::from_mode(Access::Public.file_mode()), |it| it.permissions()),
+        old.map_or(Permissions::from_mode(FileAccess::Public.file_mode()), |it| it.permissions()),
     )
 }
 
 /// Replaces the text of a person's file, or creates it.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
-    Replacement::AS_IT_WAS.write(file, &super::saved::encode(text))
+    AtomicWriter::KEEP_PERMISSIONS.write(file, &super::text_file::encode(text))
 }
 
 /// Replaces a file by one that nobody but its owner can read at any moment. A missing directory is made in the same way.
 pub fn replace_private(file: &Path, text: &str) -> io::Result<()> {
-    Access::Private.directory(file.parent().unwrap_or(file))?;
-    Replacement::with(Access::Private).write(file, text.as_bytes())
+    FileAccess::Private.ensure_directory(file.parent().unwrap_or(file))?;
+    AtomicWriter::durable(FileAccess::Private).write(file, text.as_bytes())
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_read_without_its_mark_and_only_up_to_its_limit() {
+    fn secret_is_read_without_byte_order_mark_and_limited_in_size() {
         assert_eq!(read_secret("\u{feff}s3cret\r\n".as_bytes()).unwrap(), "s3cret");
         assert!(read_secret(io::repeat(b'a')).unwrap_err().to_string().contains("more than"));
     }

@@ -19,8 +19,8 @@ pub fn id(file: &File) -> io::Result<u64> {
         return Ok(known.stx_mnt_id);
     }
     // Before Linux 5.8, only this slower way tells it.
-    let facts = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    let fdinfo = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
 }
 
@@ -34,7 +34,7 @@ pub fn id(file: &File) -> io::Result<u64> {
 }
 
 /// Returns whether an entry of a directory is known to be a mount point. Linux tells that from version 5.8 on.
-pub fn is_point(directory: &File, name: &OsStr) -> bool {
+pub fn is_mount_point(directory: &File, name: &OsStr) -> bool {
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};

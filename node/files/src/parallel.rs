@@ -8,39 +8,40 @@ use std::thread;
 const THREADS_MAX: usize = 4;
 
 /// Number of times that a thread takes new work. With more, the threads end closer together.
-const RUNS_PER_THREAD: usize = 32;
+const BATCHES_PER_THREAD: usize = 32;
 
 /// Number of threads. Asking for that of the processors reads several files.
 static THREADS: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX));
 
-/// Does `work` for each item, like [`map`].
+/// Does `work` for each item, like [`map_indices`].
 pub fn map_items<I: Sync, T: Send, E: Send>(
     items: &[I],
     work: impl Fn(&I) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
-    let results = map(items.len(), |at| items.get(at).map(&work).transpose())?;
+    let results = map_indices(items.len(), |index| items.get(index).map(&work).transpose())?;
     Ok(results.into_iter().flatten().collect())
 }
 
 /// Does `work` for each of the numbers below `count`, and returns the results in their order. Stops at the
 /// first error.
-pub fn map<T: Send, E: Send>(
+pub fn map_indices<T: Send, E: Send>(
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
     let threads = THREADS.min(count);
     // Each thread takes a run of neighbors. Threads that create files in the same directory would wait for each other.
-    let run = (count / (*THREADS * RUNS_PER_THREAD)).max(1);
+    let batch_size = (count / (*THREADS * BATCHES_PER_THREAD)).max(1);
     let next = AtomicUsize::new(0);
     let done = Mutex::new((Vec::new(), None));
     let worker = || {
         loop {
-            let first = next.fetch_add(run, Ordering::Relaxed);
+            let first = next.fetch_add(batch_size, Ordering::Relaxed);
             if first >= count {
                 return;
             }
-            let result: Result<Vec<T>, E> = (first..count.min(first + run)).map(&work).collect();
+            let result: Result<Vec<T>, E> =
+                (first..count.min(first + batch_size)).map(&work).collect();
             let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
             match result {
                 Ok(values) => done.0.push((first, values)),
@@ -66,7 +67,7 @@ pub fn map<T: Send, E: Send>(
 }
 
 /// Visits a tree, one level after the other. `visit` returns the children of an item, and its result.
-pub fn descend<I: Send + Sync, T: Send, E: Send>(
+pub fn walk_breadth_first<I: Send + Sync, T: Send, E: Send>(
     top: I,
     visit: impl Fn(&I) -> Result<(Vec<I>, T), E> + Sync,
 ) -> Result<Vec<T>, E> {
@@ -83,10 +84,10 @@ pub fn descend<I: Send + Sync, T: Send, E: Send>(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn results_are_in_order_and_an_error_ends_it() {
-        let squares = super::map(100, |n| Ok::<_, ()>(n * n)).unwrap();
+    fn results_keep_their_order_and_an_error_stops_the_work() {
+        let squares = super::map_indices(100, |n| Ok::<_, ()>(n * n)).unwrap();
         assert_eq!(squares, (0..100).map(|n| n * n).collect::<Vec<_>>());
-        assert_eq!(super::map(100, |n| if n == 50 { Err(n) } else { Ok(()) }), Err(50));
-        assert_eq!(super::map(0, |_| Ok::<_, ()>(())), Ok(vec![]));
+        assert_eq!(super::map_indices(100, |n| if n == 50 { Err(n) } else { Ok(()) }), Err(50));
+        assert_eq!(super::map_indices(0, |_| Ok::<_, ()>(())), Ok(vec![]));
     }
 }

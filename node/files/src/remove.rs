@@ -16,9 +16,9 @@ use crate::mount;
 
 /// Entries of a directory, split by who has made them. The paths begin at that directory.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Partition {
+pub struct EntriesByOwner {
     /// Highest entries that the user has made, with all that is in them.
-    pub made: Vec<PathBuf>,
+    pub owned: Vec<PathBuf>,
     /// Entries of others, apart from directories that only lead to further ones.
     pub foreign: Vec<PathBuf>,
     /// Mount points.
@@ -35,7 +35,7 @@ pub fn tree(path: impl AsRef<Path>) -> io::Result<()> {
         return Err(ErrorKind::InvalidInput.into());
     };
     let Some(parent) = open_directory(&Path::new(".").join(parent))? else { return Ok(()) };
-    let mut sweep = Sweep::new(&parent, None, Effect::Remove)?;
+    let mut sweep = Sweep::new(&parent, None, SweepMode::Remove)?;
     sweep.visit(&parent, Path::new(name), None)?;
     match sweep.found.mounts.first() {
         Some(mount) => Err(io::Error::other(format!(
@@ -50,21 +50,21 @@ pub fn tree(path: impl AsRef<Path>) -> io::Result<()> {
 ///
 /// # Errors
 /// An entry cannot be removed.
-pub fn made_by(directory: &Path, user: u32) -> io::Result<Partition> {
-    Ok(Partition { made: Vec::new(), ..sweep(directory, user, Effect::Remove)? })
+pub fn owned_by(directory: &Path, user: u32) -> io::Result<EntriesByOwner> {
+    Ok(EntriesByOwner { owned: Vec::new(), ..sweep(directory, user, SweepMode::Remove)? })
 }
 
-/// Finds out what [`made_by`] would remove.
+/// Finds out what [`owned_by`] would remove.
 ///
 /// # Errors
 /// An entry cannot be read.
-pub fn partition(directory: &Path, user: u32) -> io::Result<Partition> {
-    sweep(directory, user, Effect::List)
+pub fn list_by_owner(directory: &Path, user: u32) -> io::Result<EntriesByOwner> {
+    sweep(directory, user, SweepMode::List)
 }
 
-fn sweep(directory: &Path, user: u32, effect: Effect) -> io::Result<Partition> {
-    let Some(top) = open_directory(directory)? else { return Ok(Partition::default()) };
-    let mut sweep = Sweep::new(&top, Some(user), effect)?;
+fn sweep(directory: &Path, user: u32, mode: SweepMode) -> io::Result<EntriesByOwner> {
+    let Some(top) = open_directory(directory)? else { return Ok(EntriesByOwner::default()) };
+    let mut sweep = Sweep::new(&top, Some(user), mode)?;
     sweep.visit_entries(&top, Path::new(""))?;
     Ok(sweep.found)
 }
@@ -77,7 +77,7 @@ fn open_directory(path: &Path) -> io::Result<Option<File>> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+enum SweepMode {
     List,
     Remove,
 }
@@ -87,13 +87,13 @@ struct Sweep {
     mount: u64,
     /// User whose entries go; `None` for those of everybody.
     user: Option<u32>,
-    effect: Effect,
-    found: Partition,
+    mode: SweepMode,
+    found: EntriesByOwner,
 }
 
 impl Sweep {
-    fn new(top: &File, user: Option<u32>, effect: Effect) -> io::Result<Self> {
-        Ok(Self { mount: mount::id(top)?, user, effect, found: Partition::default() })
+    fn new(top: &File, user: Option<u32>, mode: SweepMode) -> io::Result<Self> {
+        Ok(Self { mount: mount::id(top)?, user, mode, found: EntriesByOwner::default() })
     }
 
     /// Returns whether all entries of a directory go.
@@ -107,15 +107,15 @@ impl Sweep {
             );
         }
         entries.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let mut all_go = true;
+        let mut all_removed = true;
         for (name, kind) in entries {
-            all_go &= self.visit(
+            all_removed &= self.visit(
                 directory,
                 &path.join(name),
                 Some(kind).filter(|kind| *kind != FileType::Unknown),
             )?;
         }
-        Ok(all_go)
+        Ok(all_removed)
     }
 
     /// Returns whether an entry goes as a whole. Another process may be removing the same tree.
@@ -138,19 +138,20 @@ impl Sweep {
         kind: Option<FileType>,
     ) -> io::Result<bool> {
         let name = path.file_name().unwrap_or_default();
-        let (kind, is_own) = match (kind, self.user) {
+        let (kind, is_owned) = match (kind, self.user) {
             (Some(kind), None) => (kind, true),
             (_, user) => {
-                let (found, above) =
+                let (found, parent_metadata) =
                     (statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?, parent.metadata()?);
                 // In a directory that the user cannot write, an admin has given the entry to that user, such as a key for ssh.
-                let is_own = |user| {
-                    found.st_uid == user && (above.uid() == user || above.mode() & 0o022 != 0)
+                let is_owned = |user| {
+                    found.st_uid == user
+                        && (parent_metadata.uid() == user || parent_metadata.mode() & 0o022 != 0)
                 };
-                (FileType::from_raw_mode(found.st_mode), user.is_none_or(is_own))
+                (FileType::from_raw_mode(found.st_mode), user.is_none_or(is_owned))
             }
         };
-        let made_before = self.found.made.len();
+        let made_before = self.found.owned.len();
         if kind == FileType::Directory {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let directory = File::from(openat(parent, name, flags, Mode::empty())?);
@@ -162,23 +163,23 @@ impl Sweep {
                 return Ok(false);
             }
         }
-        if self.effect == Effect::List
+        if self.mode == SweepMode::List
             && kind == FileType::RegularFile
-            && mount::is_point(parent, name)
+            && mount::is_mount_point(parent, name)
         {
             return Err(ErrorKind::ResourceBusy.into());
         }
-        if !is_own {
+        if !is_owned {
             self.found.foreign.push(path.to_owned());
             return Ok(false);
         }
-        self.found.made.truncate(made_before);
-        match self.effect {
-            Effect::List => self.found.made.push(path.to_owned()),
-            Effect::Remove if kind == FileType::Directory => {
+        self.found.owned.truncate(made_before);
+        match self.mode {
+            SweepMode::List => self.found.owned.push(path.to_owned()),
+            SweepMode::Remove if kind == FileType::Directory => {
                 unlinkat(parent, name, AtFlags::REMOVEDIR)?
             }
-            Effect::Remove => unlinkat(parent, name, AtFlags::empty())?,
+            SweepMode::Remove => unlinkat(parent, name, AtFlags::empty())?,
         }
         Ok(true)
     }
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_go_and_their_targets_stay() {
+    fn symlinks_are_removed_but_not_their_targets() {
         let top = tempfile::tempdir().unwrap();
         let [own, outside, link] = ["own", "outside", "link"].map(|name| top.path().join(name));
         fs::create_dir_all(own.join("deep")).unwrap();
@@ -208,15 +209,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_entries_of_the_given_user_go() {
+    fn only_entries_of_the_given_user_are_removed() {
         let top = tempfile::tempdir().unwrap();
         fs::create_dir_all(top.path().join(".m2/repository")).unwrap();
         fs::write(top.path().join(".m2/settings.xml"), "").unwrap();
         let user = top.path().metadata().unwrap().uid();
-        let staying = made_by(top.path(), user + 1).unwrap().foreign;
+        let staying = owned_by(top.path(), user + 1).unwrap().foreign;
         assert_eq!(staying, [".m2/repository", ".m2/settings.xml"].map(PathBuf::from));
-        assert_eq!(partition(top.path(), user).unwrap().made, [PathBuf::from(".m2")]);
-        assert_eq!(made_by(top.path(), user).unwrap(), Partition::default());
+        assert_eq!(list_by_owner(top.path(), user).unwrap().owned, [PathBuf::from(".m2")]);
+        assert_eq!(owned_by(top.path(), user).unwrap(), EntriesByOwner::default());
         assert_eq!(top.path().read_dir().unwrap().count(), 0);
     }
 }

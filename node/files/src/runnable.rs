@@ -10,19 +10,19 @@ use baton_base::limits::SERVICE_FILE_BYTES_MAX;
 use baton_spec::service::{self, ServiceFile, ServiceSpec, SpecError};
 use baton_spec::task::TaskSummary;
 
-use super::error::At;
+use super::error::IoContext;
 use super::image;
-use super::walk::{entries, walk};
+use super::walk::{sorted_entries, walk};
 use crate::error::{SourceError, StoreError};
 use crate::exclusions::Exclusions;
-use crate::saved;
-use crate::walk::HISTORY;
+use crate::text_file;
+use crate::walk::GIT_DIR;
 
 /// Name of the service definition at the root of a release.
 pub const SERVICE_FILE: &str = "baton.toml";
 
 /// Mode bits that let somebody run a file.
-const MAY_RUN: u32 = 0o111;
+const EXECUTE_BITS: u32 = 0o111;
 
 /// Refuses a directory from which no service could be started, before any server is taken out of service for
 /// it. Returns the service that `baton.toml` names.
@@ -33,7 +33,7 @@ const MAY_RUN: u32 = 0o111;
 /// There is no `baton.toml`, or it does not say how the service is run, or the program that it names is
 /// missing in the directory or cannot be run.
 pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceName>, StoreError> {
-    let file = service_file(source)?;
+    let file = load_service_file(source)?;
     let spec = check_service(source, file.spec.as_ref(), has_unit)?;
     if spec.container.is_some() {
         let has_image = image::config_file(source).is_file();
@@ -41,27 +41,27 @@ pub fn check_runnable(source: &Path, has_unit: bool) -> Result<Option<ServiceNam
             .then_some(file.service)
             .ok_or_else(|| StoreError::source(source, SourceError::NoImage));
     }
-    if spec.is_files && !has_content(source, Path::new(""), &Exclusions::of(source)?)? {
+    if spec.is_files && !has_content(source, Path::new(""), &Exclusions::load(source)?)? {
         return Err(StoreError::source(source, SourceError::NoFiles));
     }
     let jobs = spec.jobs.iter().map(|job| &job.command);
     let tasks = spec.tasks.iter().map(|task| &task.command).chain(jobs);
-    let mut programs =
+    let mut executables =
         spec.processes().map(|run| &run.command).chain(tasks).filter_map(|it| it.first());
-    let exclusions = Exclusions::of(source)?;
-    programs.try_for_each(|program| check_program(source, program, &exclusions))?;
+    let exclusions = Exclusions::load(source)?;
+    executables.try_for_each(|executable| check_executable(source, executable, &exclusions))?;
     Ok(file.service)
 }
 
 /// Returns whether a release of `source` would have anything below `parent` but directories and its definition.
 fn has_content(source: &Path, parent: &Path, exclusions: &Exclusions) -> Result<bool, StoreError> {
-    for entry in entries(&source.join(parent))? {
+    for entry in sorted_entries(&source.join(parent))? {
         let path = parent.join(entry.file_name().unwrap_or_default());
         let is_directory = entry.symlink_metadata().is_ok_and(|it| it.is_dir());
-        let is_left_out = path == Path::new(SERVICE_FILE)
-            || path.ends_with(HISTORY)
-            || exclusions.covers(&path, is_directory);
-        if !is_left_out && (!is_directory || has_content(source, &path, exclusions)?) {
+        let is_excluded = path == Path::new(SERVICE_FILE)
+            || path.ends_with(GIT_DIR)
+            || exclusions.excludes(&path, is_directory);
+        if !is_excluded && (!is_directory || has_content(source, &path, exclusions)?) {
             return Ok(true);
         }
     }
@@ -79,46 +79,47 @@ pub fn check_service<'a>(
 }
 
 /// Refuses a program of the directory that is missing or cannot be run.
-fn check_program(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(), StoreError> {
-    let program = source.join(name);
+fn check_executable(source: &Path, name: &str, exclusions: &Exclusions) -> Result<(), StoreError> {
+    let executable = source.join(name);
     // A bare name may be one of the system's programs, and each node fills in the variables.
-    let own = !name.starts_with('/') && (name.contains('/') || program.is_file());
+    let is_local = !name.starts_with('/') && (name.contains('/') || executable.is_file());
     if name.contains(char::is_whitespace)
         && !name.starts_with('/')
         && !name.contains('$')
-        && !program.exists()
+        && !executable.exists()
     {
-        return Err(StoreError::source(program, SourceError::SeveralWords));
+        return Err(StoreError::source(executable, SourceError::UnsplitCommand));
     }
-    if !own || name.contains('$') {
+    if !is_local || name.contains('$') {
         return Ok(());
     }
-    if exclusions.covers_file(Path::new(name.trim_start_matches("./"))) {
-        return Err(StoreError::source(program, SourceError::Excluded));
+    if exclusions.excludes_file(Path::new(name.trim_start_matches("./"))) {
+        return Err(StoreError::source(executable, SourceError::Excluded));
     }
-    match program.metadata() {
-        Ok(file) if file.is_file() && file.permissions().mode() & MAY_RUN != 0 => {
-            match has_crlf(&program) {
-                true => Err(StoreError::source(program, SourceError::LineEnds)),
+    match executable.metadata() {
+        Ok(file) if file.is_file() && file.permissions().mode() & EXECUTE_BITS != 0 => {
+            match has_crlf_shebang(&executable) {
+                true => Err(StoreError::source(executable, SourceError::WindowsLineEndings)),
                 false => Ok(()),
             }
         }
-        Ok(_) => Err(StoreError::source(program, SourceError::NotExecutable)),
-        Err(_) => Err(StoreError::source(program, SourceError::NoProgram)),
+        Ok(_) => Err(StoreError::source(executable, SourceError::NotExecutable)),
+        Err(_) => Err(StoreError::source(executable, SourceError::NoExecutable)),
     }
 }
 
 /// Returns whether the first line of a script ends with a carriage return, which the kernel takes for a part of the interpreter's name.
-fn has_crlf(program: &Path) -> bool {
+fn has_crlf_shebang(executable: &Path) -> bool {
     /// Bytes of that line that the kernel reads.
     const LINE_BYTES_MAX: u64 = 256;
     let mut start = Vec::new();
-    let _ = fs::File::open(program)
-        .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, LINE_BYTES_MAX), &mut start));
+    let _ = fs::File::open(executable).and_then(|file| {
+        io::Read::read_to_end(&mut io::Read::take(file, LINE_BYTES_MAX), &mut start)
+    });
     let line = start
         .split(|byte| *byte == b'\n')
         .next()
-        .and_then(|it| it.strip_prefix(b"#!")?.strip_suffix(b"\r"));
+        .and_then(|first_line| first_line.strip_prefix(b"#!")?.strip_suffix(b"\r"));
     // After an argument, as in `#!/usr/bin/perl -w`, some interpreters accept it.
     line.is_some_and(|line| {
         let words = Vec::from_iter(line.split(|byte| *byte == b' ').filter(|it| !it.is_empty()));
@@ -133,20 +134,21 @@ fn has_crlf(program: &Path) -> bool {
 /// The directory cannot become a release, with the path to blame.
 pub fn inspect(
     source: &Path,
-    named: Option<ServiceName>,
+    service_override: Option<ServiceName>,
 ) -> Result<(ServiceName, Vec<TaskSummary>), StoreError> {
-    if image::archive_in(source).is_none() {
+    if image::find_archive(source).is_none() {
         check_runnable(source, true)?;
         walk(source, &[])?;
     }
-    let ServiceFile { service, spec, .. } = service_file(source)?;
-    let service =
-        named.or(service).ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
+    let ServiceFile { service, spec, .. } = load_service_file(source)?;
+    let service = service_override
+        .or(service)
+        .ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
     Ok((service, spec.map(|spec| spec.task_summaries()).unwrap_or_default()))
 }
 
 /// Parses the `baton.toml` of a directory. The result is empty if there is none.
-pub fn service_file(source: &Path) -> Result<ServiceFile, StoreError> {
+pub fn load_service_file(source: &Path) -> Result<ServiceFile, StoreError> {
     let Some(text) = read_service_file(source)? else { return Ok(ServiceFile::default()) };
     service::parse(&text).map_err(|error| StoreError::source(source.join(SERVICE_FILE), error))
 }
@@ -164,14 +166,14 @@ pub fn read_service_file(source: &Path) -> Result<Option<String>, StoreError> {
     };
     let metadata = file.metadata().at("read", &path)?;
     if !metadata.is_file() || !file.starts_with(source.canonicalize().at("find", source)?) {
-        return Err(StoreError::source(path, SourceError::NoOwnFile));
+        return Err(StoreError::source(path, SourceError::SpecNotInDirectory));
     }
     let size = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
     if size > SERVICE_FILE_BYTES_MAX {
         return Err(StoreError::source(path, SpecError::TooLarge(size)));
     }
-    let text = saved::read_toml(&file, SERVICE_FILE_BYTES_MAX as u64).at("read", &path)?;
-    Ok(Some(saved::readable(&text)))
+    let text = text_file::read_toml(&file, SERVICE_FILE_BYTES_MAX as u64).at("read", &path)?;
+    Ok(Some(text_file::to_display_text(&text)))
 }
 
 #[cfg(test)]
@@ -194,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn a_link_to_a_service_file_elsewhere_is_not_followed() {
+    fn service_file_symlink_out_of_the_directory_is_rejected() {
         let (dir, other) = (temp(), temp());
         assert_eq!(read_service_file(dir.path()).unwrap(), None);
         write(other.path(), "secret", b"service = 's3cret'", 0o600);
         let link = dir.path().join("baton.toml");
         symlink(other.path().join("secret"), &link).unwrap();
-        let refused = check_runnable(dir.path(), false).unwrap_err().to_string();
-        assert!(refused.contains("is not a file of this directory"), "{refused}");
+        let error_message = check_runnable(dir.path(), false).unwrap_err().to_string();
+        assert!(error_message.contains("is not a file of this directory"), "{error_message}");
         fs::remove_file(&link).unwrap();
         write(dir.path(), "deploy/web.toml", b"service = 'web'", 0o644);
         symlink("deploy/web.toml", &link).unwrap();
@@ -209,34 +211,34 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_from_which_nothing_can_be_started_is_refused() {
+    fn directory_without_a_runnable_command_is_rejected() {
         let dir = temp();
-        let refused = || check_runnable(dir.path(), false).unwrap_err().to_string();
+        let error_message = || check_runnable(dir.path(), false).unwrap_err().to_string();
         let complete = "[run]\ncommand = [\"./server\"";
-        assert!(refused().contains(complete), "there is no baton.toml: {}", refused());
+        assert!(error_message().contains(complete), "there is no baton.toml: {}", error_message());
         write(dir.path(), "baton.toml", b"service = 'web'", 0o644);
-        assert!(refused().contains(complete), "{}", refused());
+        assert!(error_message().contains(complete), "{}", error_message());
         let text = "[run]\ncommand = ['bin/web']\n[ready]\ntcp = '127.0.0.1:80'\n";
         write(dir.path(), "baton.toml", text.as_bytes(), 0o644);
-        assert!(refused().contains("bin/web: is missing"), "{}", refused());
+        assert!(error_message().contains("bin/web: is missing"), "{}", error_message());
         write(dir.path(), "bin/web", b"#!/bin/sh", 0o644);
-        assert!(refused().contains("chmod +x"), "{}", refused());
+        assert!(error_message().contains("chmod +x"), "{}", error_message());
         write(dir.path(), "bin/web", b"#!/bin/sh", 0o755);
         check_runnable(dir.path(), false).unwrap();
         write(dir.path(), "baton.toml", text.replace("bin/web", "python3").as_bytes(), 0o644);
         check_runnable(dir.path(), false).unwrap();
         let task = "[[task]]\nname = 'migrate'\ncommand = ['./migrate']\n";
         write(dir.path(), "baton.toml", format!("{text}{task}").as_bytes(), 0o644);
-        assert!(refused().contains("migrate: is missing"), "{}", refused());
+        assert!(error_message().contains("migrate: is missing"), "{}", error_message());
     }
 
     #[test]
-    fn a_release_of_files_without_any_is_refused() {
+    fn static_release_without_files_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), "baton.toml", b"exclude = ['*.log']\n[files]", 0o644);
         write(dir.path(), "assets/build.log", b"failed", 0o644);
-        let refusal = check_runnable(dir.path(), false).unwrap_err().to_string();
-        assert!(refusal.contains("would empty the site"), "{refusal}");
+        let error = check_runnable(dir.path(), false).unwrap_err().to_string();
+        assert!(error.contains("would empty the site"), "{error}");
         write(dir.path(), "assets/app.css", b"", 0o644);
         check_runnable(dir.path(), false).unwrap();
     }

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 /// Age that a file's last change must have had at the packing. A second change within one tick of the file system's clock would leave
 /// the same stamp, and an old ext4 counts whole seconds.
-pub const SETTLED_AFTER: Duration = Duration::from_secs(2);
+pub const SETTLE_DURATION: Duration = Duration::from_secs(2);
 
 /// Facts about a file of which at least one changes with its content. Times are seconds and nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct FileStamp {
     /// File system of the file.
     pub device: u64,
     inode: u64,
@@ -22,15 +22,15 @@ pub struct Stamp {
     pub changed: (i64, i64),
 }
 
-impl Stamp {
+impl FileStamp {
     /// Returns the stamp of a file.
-    pub fn of(file: &Metadata) -> Self {
+    pub fn from_metadata(metadata: &Metadata) -> Self {
         Self {
-            device: file.dev(),
-            inode: file.ino(),
-            size: file.len(),
-            modified: (file.mtime(), file.mtime_nsec()),
-            changed: (file.ctime(), file.ctime_nsec()),
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size: metadata.len(),
+            modified: (metadata.mtime(), metadata.mtime_nsec()),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
         }
     }
 }

@@ -10,7 +10,7 @@ pub fn find(name: &str) -> Result<TimeZone, String> {
         return Ok(TimeZone::default());
     }
     let database = Path::new("/usr/share/zoneinfo");
-    let in_any_case = |parent: PathBuf, part: &str| {
+    let find_ignoring_case = |parent: PathBuf, part: &str| {
         let mut names =
             std::fs::read_dir(database.join(&parent)).ok()?.flatten().map(|it| it.file_name());
         names.find(|it| it.eq_ignore_ascii_case(part)).map(|it| parent.join(it))
@@ -19,7 +19,7 @@ pub fn find(name: &str) -> Result<TimeZone, String> {
         .trim()
         .replace(' ', "_")
         .split('/')
-        .try_fold(PathBuf::new(), in_any_case)
+        .try_fold(PathBuf::new(), find_ignoring_case)
         .unwrap_or_default();
     let (file, name) =
         (std::fs::read(database.join(&path)).unwrap_or_default(), path.display().to_string());

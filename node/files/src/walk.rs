@@ -9,9 +9,9 @@ use baton_base::path::SafePath;
 use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
 
-use super::error::At;
+use super::error::IoContext;
 use super::parallel;
-use super::stamp::Stamp;
+use super::stamp::FileStamp;
 use crate::error::{SourceError, StoreError};
 use crate::exclusions::Exclusions;
 
@@ -19,7 +19,7 @@ use crate::exclusions::Exclusions;
 const ENTRIES_MAX: usize = 1_000_000;
 
 /// Directories that are listed together, on several threads.
-const DIRECTORIES_AT_ONCE: usize = 256;
+const DIRECTORY_BATCH_SIZE: usize = 256;
 
 /// Mode bits that the files and directories of a release may have on this host. Services run from them, often
 /// as root, so only the owner may write.
@@ -27,11 +27,11 @@ pub const RELEASE_MODE_BITS: u32 = 0o755;
 
 /// Directory as it was found. Files have their sizes and no chunks yet.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct SourceListing {
     /// Files, directories and links, in the order of their paths.
     pub entries: Vec<ManifestEntry>,
     /// Stamp of each entry.
-    pub stamps: Vec<Stamp>,
+    pub stamps: Vec<FileStamp>,
     /// Entries with mode bits that a release does not carry.
     pub dropped_bits: Vec<SafePath>,
     /// Number of files.
@@ -41,22 +41,22 @@ pub struct Found {
 }
 
 /// Name of git's data in a repository, also in a clone or submodule further down. Nobody wants it on the servers.
-pub const HISTORY: &str = ".git";
+pub const GIT_DIR: &str = ".git";
 
 /// File that the Finder of macOS leaves in each directory. It lists the other files there, which a site would tell its visitors.
 pub const FINDER_FILE: &str = ".DS_Store";
 
 /// Lists `source` without the paths in `except`, and those that its `baton.toml` excludes. If its content cannot be a release, it is refused at once, before anything is copied.
-pub fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
+pub fn walk(source: &Path, except: &[PathBuf]) -> Result<SourceListing, StoreError> {
     if !fs::metadata(source).at("look at", source)?.is_dir() {
         return Err(StoreError::source(source, SourceError::NotADirectory));
     }
-    let found = list(source, except, &Exclusions::of(source)?)?;
+    let listing = list(source, except, &Exclusions::load(source)?)?;
     // Checks names, parents and links. The content of the files is not known yet.
-    let empty = found.entries.iter().map(emptied).collect();
+    let empty = listing.entries.iter().map(without_content).collect();
     Manifest::new(ChunkParams::SMALL, None, empty)
         .map_err(|error| StoreError::source(source, error))?;
-    Ok(found)
+    Ok(listing)
 }
 
 /// Lists a directory in the order of its paths, without the data of git.
@@ -64,7 +64,7 @@ pub fn list(
     source: &Path,
     except: &[PathBuf],
     exclusions: &Exclusions,
-) -> Result<Found, StoreError> {
+) -> Result<SourceListing, StoreError> {
     list_at_most(ENTRIES_MAX, source, except, exclusions)
 }
 
@@ -73,47 +73,47 @@ fn list_at_most(
     source: &Path,
     except: &[PathBuf],
     exclusions: &Exclusions,
-) -> Result<Found, StoreError> {
-    let mut found = Found::default();
+) -> Result<SourceListing, StoreError> {
+    let mut listing = SourceListing::default();
     let mut dirs = vec![source.to_owned()];
-    let is_left_out = |entry: &DirEntry| {
-        entry.path().strip_prefix(source).is_ok_and(|inside| {
-            inside.ends_with(HISTORY)
-                || inside.ends_with(FINDER_FILE)
-                || except.iter().any(|it| it == inside)
-                || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
+    let is_excluded = |entry: &DirEntry| {
+        entry.path().strip_prefix(source).is_ok_and(|relative| {
+            relative.ends_with(GIT_DIR)
+                || relative.ends_with(FINDER_FILE)
+                || except.iter().any(|it| it == relative)
+                || exclusions.excludes(relative, entry.file_type().is_ok_and(|it| it.is_dir()))
         })
     };
     // Counted while the directories are read, so that the limit also bounds the memory.
     let count = AtomicUsize::new(0);
     let admit = |entry: &DirEntry| {
-        let is_wanted = !is_left_out(entry);
-        match is_wanted && count.fetch_add(1, Ordering::Relaxed) >= limit {
-            true => Err(StoreError::source(source, SourceError::TooMany(limit))),
-            false => Ok(is_wanted),
+        let is_included = !is_excluded(entry);
+        match is_included && count.fetch_add(1, Ordering::Relaxed) >= limit {
+            true => Err(StoreError::source(source, SourceError::TooManyEntries(limit))),
+            false => Ok(is_included),
         }
     };
     while !dirs.is_empty() {
-        let some = dirs.split_off(dirs.len().saturating_sub(DIRECTORIES_AT_ONCE));
-        let listed = parallel::map_items(&some, |dir| entries_of(dir, admit))?;
+        let batch = dirs.split_off(dirs.len().saturating_sub(DIRECTORY_BATCH_SIZE));
+        let listed = parallel::map_items(&batch, |dir| read_entries(dir, admit))?;
         for (path, metadata) in listed.into_iter().flatten() {
-            found.add(source, &path, &metadata)?;
+            listing.add(source, &path, &metadata)?;
             if metadata.is_dir() {
                 dirs.push(path);
             }
         }
     }
-    if found.files == 0 {
+    if listing.files == 0 {
         return Err(StoreError::source(source, SourceError::Empty));
     }
-    let mut stamped = Vec::from_iter(found.entries.drain(..).zip(found.stamps.drain(..)));
+    let mut stamped = Vec::from_iter(listing.entries.drain(..).zip(listing.stamps.drain(..)));
     stamped.sort_by(|(a, _), (b, _)| a.path.cmp(&b.path));
-    (found.entries, found.stamps) = stamped.into_iter().unzip();
-    Ok(found)
+    (listing.entries, listing.stamps) = stamped.into_iter().unzip();
+    Ok(listing)
 }
 
 /// Returns the paths in a directory, sorted.
-pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+pub fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let read = fs::read_dir(dir).at("list", dir)?;
     let mut paths = Vec::new();
     for entry in read {
@@ -124,7 +124,7 @@ pub fn entries(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
 }
 
 /// Returns the admitted entries of one directory with their facts, in the order of their names.
-fn entries_of(
+fn read_entries(
     dir: &Path,
     admit: impl Fn(&DirEntry) -> Result<bool, StoreError>,
 ) -> Result<Vec<(PathBuf, Metadata)>, StoreError> {
@@ -136,17 +136,19 @@ fn entries_of(
         }
     }
     listed.sort_by_cached_key(DirEntry::file_name);
-    let with_facts = |entry: &DirEntry| {
+    let with_metadata = |entry: &DirEntry| {
         let path = entry.path();
-        entry.metadata().at("look at", &path).map(|facts| (path, facts))
+        entry.metadata().at("look at", &path).map(|metadata| (path, metadata))
     };
-    listed.iter().map(with_facts).collect()
+    listed.iter().map(with_metadata).collect()
 }
 
-impl Found {
+impl SourceListing {
     fn add(&mut self, source: &Path, path: &Path, metadata: &Metadata) -> Result<(), StoreError> {
-        let entry =
-            ManifestEntry { path: safe(source, path)?, kind: kind_of(source, path, metadata)? };
+        let entry = ManifestEntry {
+            path: to_safe_path(source, path)?,
+            kind: entry_kind(source, path, metadata)?,
+        };
         if let EntryKind::File { size, .. } = entry.kind {
             self.files += 1;
             self.size_bytes = self.size_bytes.saturating_add(size);
@@ -156,12 +158,12 @@ impl Found {
             self.dropped_bits.push(entry.path.clone());
         }
         self.entries.push(entry);
-        self.stamps.push(Stamp::of(metadata));
+        self.stamps.push(FileStamp::from_metadata(metadata));
         Ok(())
     }
 }
 
-fn kind_of(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
+fn entry_kind(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKind, StoreError> {
     let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & RELEASE_MODE_BITS);
     if kind.is_dir() {
         return Ok(EntryKind::Dir { mode });
@@ -170,23 +172,23 @@ fn kind_of(source: &Path, path: &Path, metadata: &Metadata) -> Result<EntryKind,
         return Ok(EntryKind::File { mode, size: metadata.len(), chunks: Vec::new() });
     }
     if !kind.is_symlink() {
-        return Err(StoreError::source(path, SourceError::Special(special(kind))));
+        return Err(StoreError::source(path, SourceError::SpecialFile(special_file_name(kind))));
     }
     let target = fs::read_link(path).at("read the link", path)?;
-    let target = made_relative(source, path, &target).unwrap_or(target);
-    Ok(EntryKind::Symlink { target: text(path, target)? })
+    let target = relative_link_target(source, path, &target).unwrap_or(target);
+    Ok(EntryKind::Symlink { target: to_utf8(path, target)? })
 }
 
 /// Returns the way from a `link` to its absolute `target`, if that is inside `source`. Laravel's `storage:link` makes such a link.
-fn made_relative(source: &Path, link: &Path, target: &Path) -> Option<PathBuf> {
-    let tops = [source.canonicalize().ok()?, std::path::absolute(source).ok()?];
-    let inside = tops.iter().find_map(|top| target.strip_prefix(top).ok())?;
+fn relative_link_target(source: &Path, link: &Path, target: &Path) -> Option<PathBuf> {
+    let roots = [source.canonicalize().ok()?, std::path::absolute(source).ok()?];
+    let relative = roots.iter().find_map(|top| target.strip_prefix(top).ok())?;
     let parents = link.strip_prefix(source).ok()?.parent()?.iter();
-    let way: PathBuf = parents.map(|_| "..".as_ref()).chain(inside).collect();
-    Some(if way.as_os_str().is_empty() { ".".into() } else { way })
+    let relative_target: PathBuf = parents.map(|_| "..".as_ref()).chain(relative).collect();
+    Some(if relative_target.as_os_str().is_empty() { ".".into() } else { relative_target })
 }
 
-fn special(kind: FileType) -> &'static str {
+fn special_file_name(kind: FileType) -> &'static str {
     match kind {
         kind if kind.is_socket() => "socket",
         kind if kind.is_fifo() => "pipe",
@@ -194,17 +196,17 @@ fn special(kind: FileType) -> &'static str {
     }
 }
 
-fn safe(source: &Path, path: &Path) -> Result<SafePath, StoreError> {
-    let inside = path.strip_prefix(source).unwrap_or(path).to_owned();
-    SafePath::try_from(text(path, inside)?).map_err(|error| StoreError::source(path, error))
+fn to_safe_path(source: &Path, path: &Path) -> Result<SafePath, StoreError> {
+    let relative = path.strip_prefix(source).unwrap_or(path).to_owned();
+    SafePath::try_from(to_utf8(path, relative)?).map_err(|error| StoreError::source(path, error))
 }
 
-fn text(path: &Path, part: PathBuf) -> Result<String, StoreError> {
+fn to_utf8(path: &Path, part: PathBuf) -> Result<String, StoreError> {
     let text = part.into_os_string().into_string();
     text.map_err(|_| StoreError::source(path, SourceError::NotUtf8))
 }
 
-fn emptied(entry: &ManifestEntry) -> ManifestEntry {
+fn without_content(entry: &ManifestEntry) -> ManifestEntry {
     let kind = match &entry.kind {
         EntryKind::File { mode, .. } => {
             EntryKind::File { mode: *mode, size: 0, chunks: Vec::new() }
@@ -219,18 +221,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_counts_the_entries_of_all_directories_but_not_those_left_out() {
+    fn entry_limit_spans_all_directories_and_ignores_excluded_entries() {
         let source = tempfile::tempdir().unwrap();
-        for dir in ["a", "b", HISTORY] {
+        for dir in ["a", "b", GIT_DIR] {
             fs::create_dir(source.path().join(dir)).unwrap();
             for file in ["1", "2"] {
                 fs::write(source.path().join(dir).join(file), "x").unwrap();
             }
         }
-        let exclusions = Exclusions::of(source.path()).unwrap();
+        let exclusions = Exclusions::load(source.path()).unwrap();
         let list = |limit| list_at_most(limit, source.path(), &[], &exclusions);
         assert_eq!(list(6).unwrap().entries.len(), 6);
-        let refusal = StoreError::source(source.path(), SourceError::TooMany(5));
-        assert_eq!(list(5).unwrap_err().to_string(), refusal.to_string());
+        let error = StoreError::source(source.path(), SourceError::TooManyEntries(5));
+        assert_eq!(list(5).unwrap_err().to_string(), error.to_string());
     }
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use baton_base::id::GroupName;
-use baton_files::paths::INSTALLED;
-use baton_files::remove::{self, Partition};
+use baton_files::paths::INSTALLED_TOOLS_DIR;
+use baton_files::remove::{self, EntriesByOwner};
 
 use crate::user::{self, Owner};
 
@@ -20,13 +20,13 @@ pub fn home(group: &GroupName) -> PathBuf {
 ///
 /// # Errors
 /// An entry cannot be removed.
-pub fn remove(group: &GroupName) -> io::Result<Partition> {
-    remove::tree(Path::new(INSTALLED).join(group.as_str()))?;
+pub fn remove(group: &GroupName) -> io::Result<EntriesByOwner> {
+    remove::tree(Path::new(INSTALLED_TOOLS_DIR).join(group.as_str()))?;
     if !home(group).exists() {
-        return Ok(Partition::default());
+        return Ok(EntriesByOwner::default());
     }
     // Without the user, no build has made anything. No file has the highest id.
-    remove::made_by(&home(group), user::id(&user::of_builds(group.as_str())).unwrap_or(u32::MAX))
+    remove::owned_by(&home(group), user::id(&user::build_user(group.as_str())).unwrap_or(u32::MAX))
 }
 
 /// Gives the builds a home that root has made, and lets them use the files in it. systemd would give them those files too, which
@@ -36,10 +36,10 @@ pub fn remove(group: &GroupName) -> io::Result<Partition> {
 /// The owner or the modes cannot be changed.
 pub fn take_over_home(group: &GroupName) -> io::Result<()> {
     let home = home(group).join("");
-    if !home.metadata().is_ok_and(|found| found.uid() == 0) {
+    if !home.metadata().is_ok_and(|metadata| metadata.uid() == 0) {
         return Ok(());
     }
-    let owner = Owner::named(&user::of_builds(group.as_str()))?;
+    let owner = Owner::from_name(&user::build_user(group.as_str()))?;
     let mut find = Command::new("find");
     find.arg(&home).args(["-xdev", "-mindepth", "1", "-user", "root", "!", "-type", "l"]);
     find.args(["(", "-type", "d", "-exec", "mountpoint", "-q", "{}", ";", "-prune", "-o"]);
@@ -55,9 +55,9 @@ pub fn take_over_home(group: &GroupName) -> io::Result<()> {
         "{}",
         ";",
     ]);
-    let ended = find.args(["-type", "d", "-exec", "chmod", "g+w,+t", "{}", ";", ")"]).output()?;
-    if !ended.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()));
+    let output = find.args(["-type", "d", "-exec", "chmod", "g+w,+t", "{}", ";", ")"]).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
     chown(&home, Some(owner.user), Some(owner.group))
 }

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use baton_api::build_job::{JobId, JobState, Line, Progress, Submission, Submitted};
-use baton_api::exit::{Exit, Failed};
+use baton_api::build_job::{
+    BuildJobProgress, BuildOutputLine, BuildSubmission, JobId, JobState, SubmitResponse,
+};
+use baton_api::exit::{CommandError, Exit};
 use baton_base::id::{ChunkHash, GroupName, KeyId};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::file::replace_private;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Credential;
@@ -35,12 +37,12 @@ const UNSIGNED: &str = "unsigned";
 const SIGNED: &str = "signed";
 
 /// Jobs that run or wait: those of this server's own commands, those of all keys, and those of one key.
-const OWN_JOBS_MAX: usize = 16;
+const LOCAL_JOBS_MAX: usize = 16;
 const KEY_JOBS_MAX: usize = 16;
 const JOBS_PER_KEY: usize = 4;
 
 /// Ended jobs that stay, because a command may not have read the result yet.
-const ENDED_MAX: usize = 8;
+const FINISHED_JOBS_MAX: usize = 8;
 
 /// Output of one job, and the part of it in one answer. A line has at most six bytes for each of its characters.
 const OUTPUT_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -48,24 +50,24 @@ const PAGE_BYTES: u64 = 128 * 1024;
 const LINE_CHARS_MAX: usize = 16 * 1024;
 
 /// Silence after which the command of a key counts as gone, and the time that it has for a signature.
-const POLLS_WITHIN: Duration = Duration::from_secs(10);
-const SIGNS_WITHIN: Duration = Duration::from_secs(60);
+const CLIENT_POLL_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause between two looks at a job's files.
-pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Description of a job.
 #[derive(Serialize, Deserialize)]
-pub struct Spec {
+pub struct BuildJobSpec {
     /// Text that is the same for a repeated command, as long as builds get the same variables.
     pub fingerprint: String,
     /// Work to do.
-    pub task: Task,
+    pub task: BuildTask,
 }
 
 /// Work of a job.
 #[derive(Serialize, Deserialize)]
-pub enum Task {
+pub enum BuildTask {
     /// Build and roll out, with the key of this server.
     Own {
         /// Upload of a laptop from which the sources come.
@@ -74,10 +76,10 @@ pub enum Task {
         deployment: serde_json::Value,
     },
     /// Make a release for a key on another machine, which then gives the order.
-    ForKey(Credential, GroupName, Submission),
+    ForKey(Credential, GroupName, BuildSubmission),
 }
 
-impl Task {
+impl BuildTask {
     /// Returns the key on another machine that has submitted the job.
     pub fn key(&self) -> Option<KeyId> {
         match self {
@@ -89,10 +91,10 @@ impl Task {
 
 /// Job, which may have ended or be gone.
 #[derive(Clone, Copy, Debug)]
-pub struct Job(pub JobId);
+pub struct BuildJob(pub JobId);
 
-fn failed(error: io::Error) -> Failed {
-    Failed::error(format!("{DIRECTORY}: {error}"))
+fn io_failure(error: io::Error) -> CommandError {
+    CommandError::error(format!("{DIRECTORY}: {error}"))
 }
 
 /// Returns whether a process holds the lock of a file; `None` if there is no such file.
@@ -105,68 +107,78 @@ fn entries(directory: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry> {
 }
 
 /// Returns all jobs.
-pub fn all() -> impl Iterator<Item = Job> {
-    entries(DIRECTORY).filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Job))
+pub fn all() -> impl Iterator<Item = BuildJob> {
+    entries(DIRECTORY).filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(BuildJob))
 }
 
 /// Starts a job for the node with this data directory and socket, or finds the same one. An own job is canceled when the returned file
 /// is closed. Blocks.
-pub fn submit(spec: &Spec, node: (&Path, &Path)) -> Result<(Submitted, Option<File>), Failed> {
-    let lock = Access::Private
-        .directory(DIRECTORY)
+pub fn submit(
+    spec: &BuildJobSpec,
+    node: (&Path, &Path),
+) -> Result<(SubmitResponse, Option<File>), CommandError> {
+    let lock = FileAccess::Private
+        .ensure_directory(DIRECTORY)
         .and_then(|()| File::open(DIRECTORY))
-        .map_err(failed)?;
-    lock.lock().map_err(failed)?;
-    let (running, mut ended): (Vec<_>, Vec<_>) = all().partition(|job| job.is_running());
-    ended.sort_by_cached_key(|job| job.modified(""));
-    for job in ended.iter().rev().skip(ENDED_MAX) {
-        baton_files::remove::tree(job.path("")).map_err(failed)?;
+        .map_err(io_failure)?;
+    lock.lock().map_err(io_failure)?;
+    let (running, mut finished): (Vec<_>, Vec<_>) = all().partition(|job| job.is_running());
+    finished.sort_by_cached_key(|job| job.modified(""));
+    for job in finished.iter().rev().skip(FINISHED_JOBS_MAX) {
+        baton_files::remove::tree(job.path("")).map_err(io_failure)?;
     }
     let key = spec.task.key();
-    let attach = |job: Job| key.is_none().then(|| job.attach()).transpose().map_err(failed);
+    let attach =
+        |job: BuildJob| key.is_none().then(|| job.attach()).transpose().map_err(io_failure);
     let running = Vec::from_iter(running.into_iter().filter_map(|job| Some((job, job.spec()?))));
-    let own = Vec::from_iter(running.iter().filter(|(_, other)| other.task.key() == key));
-    if let Some((job, _)) =
-        own.iter().find(|(job, other)| other.fingerprint == spec.fingerprint && !job.is_canceled())
+    let same_submitter =
+        Vec::from_iter(running.iter().filter(|(_, other)| other.task.key() == key));
+    if let Some((job, _)) = same_submitter
+        .iter()
+        .find(|(job, other)| other.fingerprint == spec.fingerprint && !job.is_canceled())
     {
         let attached = match job.has_owner() {
-            true => Access::Private.write(job.path(SHARED), "").map(|()| None).map_err(failed)?,
+            true => FileAccess::Private
+                .write(job.path(SHARED), "")
+                .map(|()| None)
+                .map_err(io_failure)?,
             false => attach(*job)?,
         };
-        return Ok((Submitted { id: job.0, is_repeated: true }, attached));
+        return Ok((SubmitResponse { id: job.0, is_repeated: true }, attached));
     }
     // A killed pipeline leaves its job behind, which must not hold up the next one.
-    for (job, other) in &own {
-        if let (Task::ForKey(_, group, _), Task::ForKey(_, new, _)) = (&other.task, &spec.task)
+    for (job, other) in &same_submitter {
+        if let (BuildTask::ForKey(_, group, _), BuildTask::ForKey(_, new, _)) =
+            (&other.task, &spec.task)
             && group == new
             && !job.is_polled()
         {
             job.cancel()?;
         }
     }
-    let of_keys = running.iter().filter(|(_, other)| other.task.key().is_some()).count();
+    let remote_jobs = running.iter().filter(|(_, other)| other.task.key().is_some()).count();
     let is_full = match key {
-        None => own.len() >= OWN_JOBS_MAX,
-        Some(_) => own.len() >= JOBS_PER_KEY || of_keys >= KEY_JOBS_MAX,
+        None => same_submitter.len() >= LOCAL_JOBS_MAX,
+        Some(_) => same_submitter.len() >= JOBS_PER_KEY || remote_jobs >= KEY_JOBS_MAX,
     };
     if is_full {
         let message =
             "too many builds are under way or waiting on this server; try again later".to_owned();
-        return Err(Failed { message, exit: Exit::Conflict });
+        return Err(CommandError { message, exit: Exit::Conflict });
     }
-    let job = Job(getrandom::u32().map_err(Failed::error)?.into());
+    let job = BuildJob(getrandom::u32().map_err(CommandError::error)?.into());
     ["", WATCHERS]
         .iter()
-        .try_for_each(|name| Access::Private.new_directory(job.path(name)))
-        .map_err(failed)?;
+        .try_for_each(|name| FileAccess::Private.create_new_directory(job.path(name)))
+        .map_err(io_failure)?;
     job.write(SPEC, spec)?;
-    job.note_poll()?;
+    job.record_poll()?;
     let attached = attach(job)?;
-    job.start(node).map_err(failed)?;
-    Ok((Submitted { id: job.0, is_repeated: false }, attached))
+    job.start(node).map_err(io_failure)?;
+    Ok((SubmitResponse { id: job.0, is_repeated: false }, attached))
 }
 
-impl Job {
+impl BuildJob {
     fn path(self, name: &str) -> PathBuf {
         Path::new(DIRECTORY).join(self.0.to_string()).join(name)
     }
@@ -175,9 +187,12 @@ impl Job {
         serde_json::from_slice(&fs::read(self.path(name)).ok()?).ok()
     }
 
-    fn write(self, name: &str, value: &impl Serialize) -> Result<(), Failed> {
-        replace_private(&self.path(name), &serde_json::to_string(value).map_err(Failed::error)?)
-            .map_err(failed)
+    fn write(self, name: &str, value: &impl Serialize) -> Result<(), CommandError> {
+        replace_private(
+            &self.path(name),
+            &serde_json::to_string(value).map_err(CommandError::error)?,
+        )
+        .map_err(io_failure)
     }
 
     fn modified(self, name: &str) -> Option<SystemTime> {
@@ -185,8 +200,8 @@ impl Job {
     }
 
     fn start(self, (data_dir, socket): (&Path, &Path)) -> io::Result<()> {
-        Access::Private.file(self.path(OUTPUT))?;
-        let lock = Access::Private.file(self.path(LOCK))?;
+        FileAccess::Private.create_file(self.path(OUTPUT))?;
+        let lock = FileAccess::Private.create_file(self.path(LOCK))?;
         lock.lock()?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0("baton").args(["build-job", &self.0.to_string()]);
@@ -199,7 +214,7 @@ impl Job {
     }
 
     /// Returns the description.
-    pub fn spec(self) -> Option<Spec> {
+    pub fn spec(self) -> Option<BuildJobSpec> {
         self.read(SPEC)
     }
 
@@ -213,7 +228,7 @@ impl Job {
 
     fn attach(self) -> io::Result<File> {
         let new = self.path("watcher");
-        let file = Access::Private.file(&new)?;
+        let file = FileAccess::Private.create_file(&new)?;
         file.lock().and_then(|()| fs::rename(new, self.own_watcher())).map(|()| file)
     }
 
@@ -232,19 +247,19 @@ impl Job {
     }
 
     /// Asks the job to end.
-    pub fn cancel(self) -> Result<(), Failed> {
-        Access::Private.write(self.path(WATCHERS).join("canceled"), "").map_err(failed)
+    pub fn cancel(self) -> Result<(), CommandError> {
+        FileAccess::Private.write(self.path(WATCHERS).join("canceled"), "").map_err(io_failure)
     }
 
     /// Returns whether the job is to end.
     pub fn is_canceled(self) -> bool {
-        let is_left = |path: PathBuf| is_locked(&path) == Some(false) && path.exists();
-        entries(self.path(WATCHERS)).any(|entry| is_left(entry.path()))
+        let is_abandoned = |path: PathBuf| is_locked(&path) == Some(false) && path.exists();
+        entries(self.path(WATCHERS)).any(|entry| is_abandoned(entry.path()))
     }
 
     /// Adds a line to the output, which `kind` marks.
-    pub fn print(self, kind: fn(String) -> Line, text: &str) -> io::Result<()> {
-        let mut file = Access::Private.log_file(self.path(OUTPUT))?;
+    pub fn print(self, kind: fn(String) -> BuildOutputLine, text: &str) -> io::Result<()> {
+        let mut file = FileAccess::Private.open_for_append(self.path(OUTPUT))?;
         let room = OUTPUT_BYTES_MAX.saturating_sub(file.metadata()?.len());
         if room == 0 {
             return Ok(());
@@ -252,7 +267,7 @@ impl Job {
         let encoded = |line| serde_json::to_string(&line).map(|line| line + "\n");
         let mut lines = encoded(kind(text.chars().take(LINE_CHARS_MAX).collect()))?;
         if lines.len() as u64 >= room {
-            lines += &encoded(Line::Error(
+            lines += &encoded(BuildOutputLine::Error(
                 "the output is too long, and its rest is left out".to_owned(),
             ))?;
         }
@@ -260,14 +275,14 @@ impl Job {
     }
 
     /// Records the end of the job.
-    pub fn end(self, result: Result<String, Failed>) -> Result<(), Failed> {
+    pub fn finish(self, result: Result<String, CommandError>) -> Result<(), CommandError> {
         self.write(RESULT, &result.map_or_else(JobState::Failed, JobState::Done))
     }
 
     /// Returns the output from an offset on, and the state after it.
-    pub fn progress(self, from: u64) -> Result<Progress, Failed> {
+    pub fn progress(self, from: u64) -> Result<BuildJobProgress, CommandError> {
         let killed = || {
-            JobState::Failed(Failed::error(
+            JobState::Failed(CommandError::error(
                 "the build's job was killed; run the same command again",
             ))
         };
@@ -276,13 +291,13 @@ impl Job {
             true => self.read(UNSIGNED).map_or(JobState::Running, JobState::AwaitsSignature),
             false => self.read(RESULT).unwrap_or_else(killed),
         };
-        let (mut file, mut page) = (File::open(self.path(OUTPUT)).map_err(failed)?, Vec::new());
+        let (mut file, mut page) = (File::open(self.path(OUTPUT)).map_err(io_failure)?, Vec::new());
         file.seek(SeekFrom::Start(from))
             .and_then(|_| file.take(PAGE_BYTES).read_to_end(&mut page))
-            .map_err(failed)?;
+            .map_err(io_failure)?;
         let whole =
             page.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
-        Ok(Progress {
+        Ok(BuildJobProgress {
             lines: whole.clone().filter_map(|line| serde_json::from_slice(line).ok()).collect(),
             next: from + whole.map(|line| line.len() as u64).sum::<u64>(),
             state: if (page.len() as u64) < PAGE_BYTES { state } else { JobState::Running },
@@ -290,30 +305,31 @@ impl Job {
     }
 
     /// Records that the command of the job's key is there.
-    pub fn note_poll(self) -> Result<(), Failed> {
-        Access::Private.write(self.path(POLLED), "\n").map_err(failed)
+    pub fn record_poll(self) -> Result<(), CommandError> {
+        FileAccess::Private.write(self.path(POLLED), "\n").map_err(io_failure)
     }
 
     /// Returns whether the command of the job's key is there.
     pub fn is_polled(self) -> bool {
-        self.modified(POLLED).is_some_and(|at| at.elapsed().unwrap_or_default() < POLLS_WITHIN)
+        self.modified(POLLED)
+            .is_some_and(|at| at.elapsed().unwrap_or_default() < CLIENT_POLL_TIMEOUT)
     }
 
     /// Takes a signature of the job's key.
-    pub fn sign(self, header: &SignedHeader) -> Result<(), Failed> {
+    pub fn store_signature(self, header: &SignedHeader) -> Result<(), CommandError> {
         self.write(SIGNED, header)
     }
 
     /// Asks the job's key to sign a header. Returns `None` if its command is gone. Blocks.
     pub fn await_signature(self, header: &SignedHeader) -> Option<SignedHeader> {
         self.write(UNSIGNED, header).ok()?;
-        let (begun, mut signed) = (Instant::now(), None);
+        let (started, mut signed) = (Instant::now(), None);
         while signed.is_none()
             && self.is_running()
             && self.is_polled()
-            && begun.elapsed() < SIGNS_WITHIN
+            && started.elapsed() < SIGNATURE_TIMEOUT
         {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
             signed =
                 self.read::<SignedHeader>(SIGNED).filter(|signed| signed.bytes == header.bytes);
         }

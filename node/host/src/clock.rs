@@ -28,7 +28,7 @@ pub fn wall_ms() -> i64 {
 }
 
 /// Returns the present boot.
-pub fn boot() -> io::Result<BootId> {
+pub fn boot_id() -> io::Result<BootId> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let digits = text.trim().replace('-', "");
     u128::from_str_radix(&digits, 16).map(BootId).map_err(|_| io::ErrorKind::InvalidData.into())

@@ -14,7 +14,7 @@ use baton_api::health::FollowerState;
 /// The file cannot be written.
 pub fn store(data_dir: &Path, state: &FollowerState) -> io::Result<()> {
     let (file, text) = (path(data_dir, &state.group), serde_json::to_vec(state)?);
-    if std::fs::read(&file).is_ok_and(|present| present == text) {
+    if std::fs::read(&file).is_ok_and(|current| current == text) {
         return Ok(());
     }
     write_atomically(&file, &text).map_err(io::Error::other)

@@ -14,11 +14,11 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use baton_files::stamp::SETTLED_AFTER;
+use baton_files::stamp::SETTLE_DURATION;
 use blake3::Hash;
 use rustix::fs::{Stat, StatFs, StatVfsMountFlags, statfs, statvfs};
 
-use crate::anchor::Anchor;
+use crate::dir_handle::DirHandle;
 
 /// Files whose hashes are kept: more than the largest release has. Each takes about 80 bytes.
 const FILES_MAX: usize = 1024 * 1024;
@@ -33,7 +33,7 @@ const LOCAL_FILE_SYSTEMS: [u32; 7] =
 
 /// Returns whether this kernel sets the ctime of a file by its own clock. An image that is mounted
 /// read-only has the times of its maker.
-pub fn has_own_ctime(file: &Path) -> bool {
+pub fn has_reliable_ctime(file: &Path) -> bool {
     // The type of the number differs between processors.
     let is_known = |system: StatFs| {
         LOCAL_FILE_SYSTEMS.iter().any(|kind| i128::from(*kind) == i128::from(system.f_type))
@@ -84,7 +84,7 @@ impl FileState {
     /// Returns whether a further write would show. One within the same tick of the clock would not.
     pub(crate) fn is_settled(self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        self.modified < now.saturating_sub(SETTLED_AFTER).as_nanos().cast_signed()
+        self.modified < now.saturating_sub(SETTLE_DURATION).as_nanos().cast_signed()
     }
 }
 
@@ -100,7 +100,7 @@ pub struct HashCache {
 
 /// Result of reading a file regardless of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scrubbed {
+pub enum FileIntegrity {
     /// The file has the cached hash, or the cache had none for its present state.
     AsExpected,
     /// The content differs or cannot be read, although the file system shows no change.
@@ -110,7 +110,7 @@ pub enum Scrubbed {
 impl HashCache {
     /// Returns a cache for the files below a directory. It keeps nothing if their times prove nothing.
     pub fn for_directory(directory: &Path) -> Self {
-        let count = if has_own_ctime(directory) { SHARDS } else { 0 };
+        let count = if has_reliable_ctime(directory) { SHARDS } else { 0 };
         Self { shards: (0..count).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
 
@@ -145,63 +145,65 @@ impl HashCache {
     }
 
     /// Reads an open file again, and corrects its cached hash.
-    pub fn scrub(&self, file: &File, read: impl FnOnce() -> io::Result<Hash>) -> Scrubbed {
-        let look = || file.metadata().ok().map(|found| FileState::from(&found));
-        let Some(state) = look() else { return Scrubbed::AsExpected };
-        let (cached, found) = (self.get(state), self.read(state, read).ok());
-        match cached.is_some() && found != cached && look() == Some(state) {
-            true => Scrubbed::Corrupt,
-            false => Scrubbed::AsExpected,
+    pub fn scrub(&self, file: &File, read: impl FnOnce() -> io::Result<Hash>) -> FileIntegrity {
+        let stat = || file.metadata().ok().map(|metadata| FileState::from(&metadata));
+        let Some(state) = stat() else { return FileIntegrity::AsExpected };
+        let (cached, actual) = (self.get(state), self.read(state, read).ok());
+        match cached.is_some() && actual != cached && stat() == Some(state) {
+            true => FileIntegrity::Corrupt,
+            false => FileIntegrity::AsExpected,
         }
     }
 
     /// Runs `link`, which gives an entry of `directory` a further name. Returns the entry's facts.
     pub fn link(
         &self,
-        directory: &Anchor,
+        directory: &DirHandle,
         entry: &Path,
         link: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<Stat> {
-        self.keep_during(|| directory.stat(entry), link)
+        self.preserve_hash(|| directory.stat(entry), link)
     }
 
     /// Runs `unlink`, which removes a regular file of `directory`.
     pub fn unlink(
         &self,
-        directory: &Anchor,
+        directory: &DirHandle,
         entry: &Path,
         unlink: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         // Nobody knows the other names, so only an open file can tell its new ctime.
         match (!self.shards.is_empty()).then(|| directory.open_file(entry)) {
-            Some(Ok(file)) => self.keep_during(|| Ok(rustix::fs::fstat(&file)?), unlink).map(drop),
+            Some(Ok(file)) => {
+                self.preserve_hash(|| Ok(rustix::fs::fstat(&file)?), unlink).map(drop)
+            }
             None | Some(Err(_)) => unlink(),
         }
     }
 
     /// Keeps the hash of a file through a `change` of its names.
-    fn keep_during(
+    fn preserve_hash(
         &self,
-        look: impl Fn() -> io::Result<Stat>,
+        stat: impl Fn() -> io::Result<Stat>,
         change: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<Stat> {
-        let mut before = FileState::from(&look()?);
+        let mut before = FileState::from(&stat()?);
         let inode = before.inode;
-        let Some(mut shard) = self.shard(inode) else { return change().and_then(|()| look()) };
+        let Some(mut shard) = self.shard(inode) else { return change().and_then(|()| stat()) };
         let is_cached = |state, digest: &u64| *digest == self.digests.hash_one(state);
         let mut cached = shard.get(&inode).copied();
         // Another thread may have linked the file between the look and the lock.
         if cached.is_some_and(|(digest, _)| !is_cached(before, &digest)) {
-            before = FileState::from(&look()?);
+            before = FileState::from(&stat()?);
             cached.take_if(|(digest, _)| !is_cached(before, digest));
         }
-        let found = change().and_then(|()| look())?;
-        let after = FileState::from(&found);
+        let new_stat = change().and_then(|()| stat())?;
+        let after = FileState::from(&new_stat);
         let is_same = FileState { changed: before.changed, ..after } == before;
-        match cached.filter(|_| is_same && found.st_nlink > 0) {
+        match cached.filter(|_| is_same && new_stat.st_nlink > 0) {
             Some((_, hash)) => shard.insert(inode, (self.digests.hash_one(after), hash)),
             None => shard.remove(&inode),
         };
-        Ok(found)
+        Ok(new_stat)
     }
 }

@@ -2,7 +2,7 @@
 
 /// Returns freed memory to the system. glibc would keep most of it for the life of the process.
 #[allow(unsafe_code)] // no crate wraps malloc_trim(3)
-pub fn give_back() {
+pub fn trim_heap() {
     // SAFETY: the call takes no pointer, and locks the allocator itself.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     unsafe {

@@ -15,25 +15,25 @@ pub struct Mount {
 }
 
 /// Returns the mounts of a process, or of `self`. Of several at the same place, the last one is visible.
-pub fn of(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
+pub fn for_process(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read(format!("/proc/{process}/mountinfo"))?))
 }
 
 /// Returns the mount points of this process.
 pub fn points() -> io::Result<Vec<PathBuf>> {
-    Ok(of("self")?.into_iter().map(|it| it.point).collect())
+    Ok(for_process("self")?.into_iter().map(|it| it.point).collect())
 }
 
 fn parse(text: &[u8]) -> Vec<Mount> {
     let mount = |line: &[u8]| {
-        let mut fields = line.split(|it| *it == b' ').skip(3).map(unescaped);
+        let mut fields = line.split(|it| *it == b' ').skip(3).map(unescape);
         Some(Mount { source: fields.next()?, point: fields.next()? })
     };
     text.split(|it| *it == b'\n').filter_map(mount).collect()
 }
 
 /// Replaces the octal codes that stand for spaces, tabs, line ends and backslashes.
-fn unescaped(mut field: &[u8]) -> PathBuf {
+fn unescape(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::new();
     loop {
         let byte;
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_has_its_source_and_its_point_as_people_write_them() {
+    fn mount_source_and_point_are_unescaped() {
         let mounts = parse(b"90 22 0:21 /var/lib/tree /srv/my\\040shop ro - overlay overlay rw\n");
         let paths: Vec<_> =
             mounts.iter().map(|it| (it.source.to_str(), it.point.to_str())).collect();

@@ -7,15 +7,15 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// Timeout for `systemctl`, which needs some 10 ms to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the machine is shutting down. systemd reports this from the moment at which the shutdown is
 /// ordered (systemctl(1), "is-system-running"). Without systemd the answer is no, and services are left alone.
-pub async fn has_begun() -> bool {
-    let mut question = Command::new("systemctl");
-    question.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    match timeout(ANSWER_TIMEOUT, question.output()).await {
-        Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
+pub async fn is_in_progress() -> bool {
+    let mut command = Command::new("systemctl");
+    command.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    match timeout(SYSTEMCTL_TIMEOUT, command.output()).await {
+        Ok(Ok(output)) => output.stdout.trim_ascii() == b"stopping",
         _ => false,
     }
 }

@@ -10,7 +10,7 @@ use crate::user;
 /// Programs that serve a group's releases of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Site {
+pub enum SiteKind {
     /// nginx alone.
     Static,
     /// nginx, and a PHP-FPM that runs only for this group.
@@ -20,7 +20,7 @@ pub enum Site {
 /// Form of a site in nginx. A site keeps its form until a person with `sudo` has seen the difference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Edition {
+pub enum SiteEdition {
     /// The site of baton 0.5, with the defaults of nginx.
     #[default]
     First,
@@ -32,7 +32,7 @@ pub enum Edition {
 pub const PHP_ROOTS: [&str; 3] = ["public", "webroot", "web"];
 
 /// Names of files that a PHP site sends to nobody: those of tools, databases, logs, settings and backups.
-pub const TOOL_FILES: [&str; 34] = [
+pub const DENIED_FILES: [&str; 34] = [
     "*.db",
     "*.db-*",
     "*.sqlite*",
@@ -69,12 +69,12 @@ pub const TOOL_FILES: [&str; 34] = [
     "Vagrantfile",
 ];
 
-impl Edition {
+impl SiteEdition {
     /// Returns the form of the site that serves a group's files here. A person who edits it can keep the second one. Blocks.
-    pub fn of_site(group: &GroupName) -> Self {
-        let line = format!("include {};", include(group, "rules").display());
+    pub fn detect(group: &GroupName) -> Self {
+        let line = format!("include {};", include_path(group, "rules").display());
         let text = std::fs::read_to_string(nginx_file(group)).unwrap_or_default();
-        if text.lines().any(|own| own.trim_start().starts_with(&line)) {
+        if text.lines().any(|candidate| candidate.trim_start().starts_with(&line)) {
             Self::Second
         } else {
             Self::First
@@ -83,18 +83,18 @@ impl Edition {
 }
 
 /// Returns a file that the daemon writes, and that the group's site includes.
-pub fn include(group: &GroupName, ending: &str) -> PathBuf {
-    format!("/etc/nginx/baton/{group}.{ending}").into()
+pub fn include_path(group: &GroupName, extension: &str) -> PathBuf {
+    format!("/etc/nginx/baton/{group}.{extension}").into()
 }
 
 /// Says that a site cannot follow the rules of a release.
-pub fn lacks_rules(group: &str, kind: &str) -> String {
+pub fn outdated_site_message(group: &str, kind: &str) -> String {
     format!(
         "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: baton group create {group} --kind {kind}"
     )
 }
 
-impl Site {
+impl SiteKind {
     /// Returns the value of `--kind`.
     pub fn name(self) -> &'static str {
         match self {
@@ -104,7 +104,7 @@ impl Site {
     }
 }
 
-impl FromStr for Site {
+impl FromStr for SiteKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -128,7 +128,7 @@ pub fn has_port(group: &GroupName, port: impl std::fmt::Display) -> bool {
 }
 
 /// Returns the directory of the files with a person's own lines for that site.
-pub fn own_lines(group: &GroupName) -> PathBuf {
+pub fn snippets_directory(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/baton-site/{group}").into()
 }
 
@@ -154,6 +154,6 @@ pub fn php_fpm() -> Option<PathBuf> {
         let parts = version.split_terminator('.').map(|it| it.parse::<u32>().ok());
         Some((parts.collect::<Option<Vec<_>>>()?, path))
     };
-    let programs = Path::new("/usr/sbin").read_dir().ok()?.flatten();
-    programs.filter_map(|it| versioned(it.path())).max().map(|(_, path)| path)
+    let executables = Path::new("/usr/sbin").read_dir().ok()?.flatten();
+    executables.filter_map(|it| versioned(it.path())).max().map(|(_, path)| path)
 }

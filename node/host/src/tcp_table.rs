@@ -8,11 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 const ESTABLISHED: &str = "01";
 
 /// `TCP_LISTEN` in that column.
-const LISTENS: &str = "0A";
+const LISTEN: &str = "0A";
 
 /// Established connection, or a socket that listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connection {
+pub struct TcpTableEntry {
     /// Address on this machine.
     pub local: SocketAddr,
     /// Address of the other end.
@@ -22,34 +22,34 @@ pub struct Connection {
 }
 
 /// Returns the connections in the network of a process, such as that of a container.
-pub fn connections(process: u32) -> io::Result<Vec<Connection>> {
+pub fn connections(process: u32) -> io::Result<Vec<TcpTableEntry>> {
     let v4 = fs::read_to_string(format!("/proc/{process}/net/tcp"))?;
     // A host without IPv6 has no such file, and no such connections.
     let v6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
-    Ok(v4.lines().chain(v6.lines()).filter_map(|line| socket(line, ESTABLISHED)).collect())
+    Ok(v4.lines().chain(v6.lines()).filter_map(|line| parse_entry(line, ESTABLISHED)).collect())
 }
 
 /// Returns the sockets that listen in the network of this process.
-pub fn listening() -> io::Result<Vec<Connection>> {
+pub fn listening() -> io::Result<Vec<TcpTableEntry>> {
     // The kernel lists these sockets first, and a busy server has a hundred thousand others.
     let read = |file| {
         let lines = BufReader::new(file).lines().skip(1);
-        lines.map_while(|line| socket(&line.ok()?, LISTENS))
+        lines.map_while(|line| parse_entry(&line.ok()?, LISTEN))
     };
     let (v4, v6) = (File::open("/proc/self/net/tcp")?, File::open("/proc/self/net/tcp6"));
     Ok(read(v4).chain(v6.into_iter().flat_map(read)).collect())
 }
 
-fn socket(line: &str, state: &str) -> Option<Connection> {
+fn parse_entry(line: &str, state: &str) -> Option<TcpTableEntry> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, peer) = (fields.next()?, fields.next()?);
     (fields.next()? == state).then_some(())?;
     let inode = fields.nth(5)?.parse().ok()?;
-    Some(Connection { local: address(local)?, peer: address(peer)?, inode })
+    Some(TcpTableEntry { local: parse_address(local)?, peer: parse_address(peer)?, inode })
 }
 
 /// Parses an address, which is in hexadecimal words of the host's byte order.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
     let words: Option<Vec<[u8; 4]>> = (0..address.len() / 8)
         .map(|n| u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok())

@@ -9,12 +9,12 @@ use std::str::FromStr as _;
 const NAME_BYTES_MAX: usize = 31;
 
 /// Returns the name of the user for the service of a group. No two groups share one.
-pub fn of_group(group: &str) -> String {
+pub fn service_user(group: &str) -> String {
     name("baton-", group)
 }
 
 /// Returns the name of the user for builds of a group's releases. No service runs as this user, whatever its group is called.
-pub fn of_builds(group: &str) -> String {
+pub fn build_user(group: &str) -> String {
     name("baton_build-", group)
 }
 
@@ -33,29 +33,30 @@ fn name(prefix: &str, group: &str) -> String {
 /// # Errors
 /// There is no such user.
 pub fn id(user: &str) -> io::Result<u32> {
-    ids(user, "--user")?.parse().map_err(io::Error::other)
+    run_id(user, "--user")?.parse().map_err(io::Error::other)
 }
 
 /// Returns what `id` prints for a user with this option.
-fn ids(user: &str, option: &str) -> io::Result<String> {
-    let asked = Command::new("id").args([option, "--", user]).stdin(Stdio::null()).output()?;
+fn run_id(user: &str, option: &str) -> io::Result<String> {
+    let output = Command::new("id").args([option, "--", user]).stdin(Stdio::null()).output()?;
     let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-    if asked.status.success() {
-        Ok(text(&asked.stdout))
+    if output.status.success() {
+        Ok(text(&output.stdout))
     } else {
-        Err(io::Error::other(text(&asked.stderr)))
+        Err(io::Error::other(text(&output.stderr)))
     }
 }
 
 /// Returns whether a user exists, and owns the home directory that the system names.
 pub fn owns_home(user: &str) -> bool {
-    own_home(user).is_some()
+    owned_home(user).is_some()
 }
 
 /// Returns the home directory of a user, if it belongs to that user.
-pub fn own_home(user: &str) -> Option<std::path::PathBuf> {
-    let asked = Command::new("getent").args(["passwd", "--", user]).stdin(Stdio::null()).output();
-    let line = String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
+pub fn owned_home(user: &str) -> Option<std::path::PathBuf> {
+    let output = Command::new("getent").args(["passwd", "--", user]).stdin(Stdio::null()).output();
+    let line =
+        String::from_utf8_lossy(&output.map(|it| it.stdout).unwrap_or_default()).into_owned();
     let [_, _, id, _, _, home, ..] = Vec::from_iter(line.split(':'))[..] else { return None };
     std::fs::metadata(home).is_ok_and(|home| id.parse() == Ok(home.uid())).then(|| home.into())
 }
@@ -74,10 +75,10 @@ impl Owner {
     ///
     /// # Errors
     /// There is no such user.
-    pub fn named(user: &str) -> io::Result<Self> {
+    pub fn from_name(user: &str) -> io::Result<Self> {
         Ok(Self {
             user: id(user)?,
-            group: ids(user, "--group")?.parse().map_err(io::Error::other)?,
+            group: run_id(user, "--group")?.parse().map_err(io::Error::other)?,
         })
     }
 }
@@ -88,7 +89,7 @@ pub struct ProcessUser {
     user: u32,
     group: u32,
     /// Other groups, separated by commas.
-    others: String,
+    supplementary_groups: String,
     /// Process that was looked at, if any.
     process: Option<u32>,
 }
@@ -98,7 +99,7 @@ impl ProcessUser {
     ///
     /// # Errors
     /// There is no such process.
-    pub fn of(process: u32) -> io::Result<Self> {
+    pub fn for_process(process: u32) -> io::Result<Self> {
         let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
         let ids = |key: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(key));
@@ -113,7 +114,7 @@ impl ProcessUser {
         Ok(Self {
             user: effective("Uid:")?,
             group: effective("Gid:")?,
-            others,
+            supplementary_groups: others,
             process: Some(process),
         })
     }
@@ -122,9 +123,14 @@ impl ProcessUser {
     ///
     /// # Errors
     /// There is no such user.
-    pub fn named(name: &str) -> io::Result<Self> {
-        let Owner { user, group } = Owner::named(name)?;
-        Ok(Self { user, group, others: ids(name, "--groups")?.replace(' ', ","), process: None })
+    pub fn from_name(name: &str) -> io::Result<Self> {
+        let Owner { user, group } = Owner::from_name(name)?;
+        Ok(Self {
+            user,
+            group,
+            supplementary_groups: run_id(name, "--groups")?.replace(' ', ","),
+            process: None,
+        })
     }
 
     /// Returns the process whose user this is, unless the user was named.
@@ -138,8 +144,8 @@ impl ProcessUser {
     }
 
     /// Returns the words before a command that let it run as this user. The standard library cannot set all groups.
-    pub fn prefix(&self) -> Vec<String> {
-        let Self { user, group, others, .. } = self;
+    pub fn command_prefix(&self) -> Vec<String> {
+        let Self { user, group, supplementary_groups: others, .. } = self;
         let others = match others.as_str() {
             "" => "--clear-groups".to_owned(),
             others => format!("--groups={others}"),
@@ -164,10 +170,10 @@ pub fn ensure(user: &str) -> io::Result<()> {
     if let Some(mut input) = create.stdin.take() {
         input.write_all(format!("u {user} - \"Runs what baton deploys\"\n").as_bytes())?;
     }
-    let ended = create.wait_with_output()?;
-    match ended.status.success() {
+    let output = create.wait_with_output()?;
+    match output.status.success() {
         true => Ok(()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned())),
+        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
     }
 }
 
@@ -177,21 +183,26 @@ mod tests {
 
     #[test]
     fn a_command_gets_all_groups_of_a_process() {
-        let own = ProcessUser::of(std::process::id()).unwrap();
+        let own = ProcessUser::for_process(std::process::id()).unwrap();
         let id = |option| Command::new("id").arg(option).output().unwrap().stdout;
         assert_eq!(own.user.to_string(), String::from_utf8_lossy(&id("-u")).trim());
-        let user = ProcessUser { user: 5, group: 6, others: "7,8".to_owned(), process: None };
-        let words = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--no-new-privs", "--"];
-        assert_eq!(user.prefix(), words);
-        let alone = ProcessUser { others: String::new(), ..user };
-        assert_eq!(alone.prefix()[3], "--clear-groups");
+        let user = ProcessUser {
+            user: 5,
+            group: 6,
+            supplementary_groups: "7,8".to_owned(),
+            process: None,
+        };
+        let args = ["setpriv", "--reuid=5", "--regid=6", "--groups=7,8", "--no-new-privs", "--"];
+        assert_eq!(user.command_prefix(), args);
+        let alone = ProcessUser { supplementary_groups: String::new(), ..user };
+        assert_eq!(alone.command_prefix()[3], "--clear-groups");
     }
 
     #[test]
     fn each_group_has_a_user_of_its_own_with_a_valid_name() {
-        assert_eq!(of_group("web"), "baton-web");
-        assert_ne!(of_group("shop.eu"), of_group("shop-eu"));
-        assert!(of_group(&"a".repeat(64)).len() <= NAME_BYTES_MAX);
-        assert!(of_builds(&"a".repeat(64)).len() <= NAME_BYTES_MAX);
+        assert_eq!(service_user("web"), "baton-web");
+        assert_ne!(service_user("shop.eu"), service_user("shop-eu"));
+        assert!(service_user(&"a".repeat(64)).len() <= NAME_BYTES_MAX);
+        assert!(build_user(&"a".repeat(64)).len() <= NAME_BYTES_MAX);
     }
 }

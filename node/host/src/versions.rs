@@ -4,15 +4,15 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use baton_api::wall_clock::date_version;
+use baton_api::wall_clock::timestamp_version;
 use baton_base::id::Version;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 
 /// File in the data directory with the latest of them, one in each line.
 const FILE: &str = "versions";
 
 /// Versions in that file. No more releases are begun at once.
-const KEPT: usize = 64;
+const RESERVED_MAX: usize = 64;
 
 /// Returns an automatic version that is not `taken`, and that no other process of this server gets. Blocks.
 ///
@@ -20,14 +20,14 @@ const KEPT: usize = 64;
 /// The file cannot be written.
 pub fn reserve(data_dir: &Path, taken: impl IntoIterator<Item = Version>) -> io::Result<Version> {
     let path = data_dir.join(FILE);
-    let lock = Access::Private.kept_file(&path).and_then(|_| File::open(&path))?;
+    let lock = FileAccess::Private.open_or_create(&path).and_then(|_| File::open(&path))?;
     lock.lock()?;
     let text = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();
     let mut reserved = Vec::from_iter(text.lines().filter_map(|line| line.parse::<Version>().ok()));
-    let version = date_version(taken.into_iter().chain(reserved.clone()));
+    let version = timestamp_version(taken.into_iter().chain(reserved.clone()));
     reserved.push(version.clone());
-    let latest = reserved.iter().skip(reserved.len().saturating_sub(KEPT));
-    Access::Private
+    let latest = reserved.iter().skip(reserved.len().saturating_sub(RESERVED_MAX));
+    FileAccess::Private
         .write(&path, String::from_iter(latest.map(|version| format!("{version}\n"))))?;
     Ok(version)
 }

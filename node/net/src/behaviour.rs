@@ -21,39 +21,39 @@ use libp2p::swarm::{
     ToSwarm,
 };
 
-use super::transport::ip_of;
-use baton_host::quota::{Quota, Source};
+use super::transport::ip_address;
+use baton_host::connection_limit::{ConnectionQuota, ConnectionSource};
 
 /// Purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Purpose {
+pub(super) enum ConnectionPurpose {
     Control,
     Bulk,
 }
 
-const BULK: &str = "/baton/bulk/1";
+const BULK_PROTOCOL: &str = "/baton/bulk/1";
 
 /// Protocol of a stream. That of a control stream names a level, so that both ends learn the highest one that they have in common.
 #[derive(Clone, Debug)]
-pub(super) struct Protocol {
+pub(super) struct WireProtocol {
     name: String,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: ConnectionPurpose,
     pub(super) level: Level,
 }
 
-impl Purpose {
+impl ConnectionPurpose {
     /// Returns the protocols for this purpose, the preferred one first.
-    fn protocols(self) -> Vec<Protocol> {
-        let protocol = |name, level| Protocol { name, purpose: self, level };
+    fn protocols(self) -> Vec<WireProtocol> {
+        let protocol = |name, level| WireProtocol { name, purpose: self, level };
         let control = |level: Level| protocol(format!("/baton/control/{}", level.version()), level);
         match self {
             Self::Control => Level::HIGHEST.and_lower().map(control).collect(),
-            Self::Bulk => vec![protocol(BULK.to_owned(), Level::LOWEST)],
+            Self::Bulk => vec![protocol(BULK_PROTOCOL.to_owned(), Level::LOWEST)],
         }
     }
 }
 
-impl AsRef<str> for Protocol {
+impl AsRef<str> for WireProtocol {
     fn as_ref(&self) -> &str {
         &self.name
     }
@@ -61,10 +61,10 @@ impl AsRef<str> for Protocol {
 
 /// Opened stream of a connection.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenedStream {
     pub(super) peer: PeerId,
     pub(super) connection: ConnectionId,
-    pub(super) protocol: Protocol,
+    pub(super) protocol: WireProtocol,
     pub(super) outbound: bool,
     pub(super) stream: Stream,
 }
@@ -83,12 +83,12 @@ const PER_PEER_MAX: u32 = 8;
 pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
     /// Connections from outside whose peers have not proved their membership.
-    unproven: Quota<ConnectionId, PeerId>,
-    dialed: BTreeMap<ConnectionId, Purpose>,
+    unproven: ConnectionQuota<ConnectionId, PeerId>,
+    dialed: BTreeMap<ConnectionId, ConnectionPurpose>,
     /// Control connections that this node has dialed.
-    controls: BTreeMap<ConnectionId, PeerId>,
-    opened: VecDeque<Opened>,
-    refused: VecDeque<(PeerId, ConnectionId)>,
+    dialed_controls: BTreeMap<ConnectionId, PeerId>,
+    opened: VecDeque<OpenedStream>,
+    to_close: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<std::task::Waker>,
 }
 
@@ -103,11 +103,11 @@ impl Default for Behaviour {
     fn default() -> Self {
         Self {
             limits: connection_limits::Behaviour::new(limits(0)),
-            unproven: Quota::new(UNPROVEN_MAX),
+            unproven: ConnectionQuota::new(UNPROVEN_MAX),
             dialed: BTreeMap::new(),
-            controls: BTreeMap::new(),
+            dialed_controls: BTreeMap::new(),
             opened: VecDeque::new(),
-            refused: VecDeque::new(),
+            to_close: VecDeque::new(),
             waker: None,
         }
     }
@@ -115,84 +115,96 @@ impl Default for Behaviour {
 
 impl Behaviour {
     /// Records the purpose of a dial.
-    pub(super) fn expect(&mut self, connection: ConnectionId, purpose: Purpose) {
+    pub(super) fn register_dial(&mut self, connection: ConnectionId, purpose: ConnectionPurpose) {
         self.dialed.insert(connection, purpose);
     }
 
     /// Records that the peer of a connection has proved its membership.
-    pub(super) fn proved(&mut self, connection: ConnectionId) {
-        self.unproven.leave(connection);
+    pub(super) fn mark_proven(&mut self, connection: ConnectionId) {
+        self.unproven.remove(connection);
     }
 
-    /// Makes room for the connections of the members, and gives their sources places of their own: see [`Quota::reserve`].
-    pub(super) fn reserve(&mut self, members: usize, sources: BTreeSet<Source>) {
+    /// Makes room for the connections of the members, and gives their sources places of their own: see [`ConnectionQuota::reserve`].
+    pub(super) fn reserve(&mut self, members: usize, sources: BTreeSet<ConnectionSource>) {
         *self.limits.limits_mut() = limits(members);
         self.unproven.reserve(sources);
     }
 
     /// Forgets a closed connection.
-    pub(super) fn closed(&mut self, connection: ConnectionId) {
-        self.controls.remove(&connection);
+    pub(super) fn forget_connection(&mut self, connection: ConnectionId) {
+        self.dialed_controls.remove(&connection);
     }
 
     /// Forgets a failed dial.
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget_dial(&mut self, connection: ConnectionId) {
         self.dialed.remove(&connection);
     }
 }
 
 impl NetworkBehaviour for Behaviour {
     type ConnectionHandler = Handler;
-    type ToSwarm = Opened;
+    type ToSwarm = OpenedStream;
 
     fn handle_pending_inbound_connection(
         &mut self,
         connection: ConnectionId,
-        here: &Multiaddr,
-        there: &Multiaddr,
+        local_address: &Multiaddr,
+        remote_address: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        self.limits.handle_pending_inbound_connection(connection, here, there)
+        self.limits.handle_pending_inbound_connection(connection, local_address, remote_address)
     }
 
     fn handle_established_inbound_connection(
         &mut self,
         connection: ConnectionId,
         peer: PeerId,
-        here: &Multiaddr,
-        there: &Multiaddr,
+        local_address: &Multiaddr,
+        remote_address: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.limits.handle_established_inbound_connection(connection, peer, here, there)?;
-        if let Some((displaced, peer)) = self.unproven.enter(connection, ip_of(there).into(), peer)
+        self.limits.handle_established_inbound_connection(
+            connection,
+            peer,
+            local_address,
+            remote_address,
+        )?;
+        if let Some((displaced, peer)) =
+            self.unproven.insert(connection, ip_address(remote_address).into(), peer)
         {
-            self.refused.push_back((peer, displaced));
+            self.to_close.push_back((peer, displaced));
         }
-        Ok(Handler { ask_for: None, opened: None, failed: false })
+        Ok(Handler { purpose_to_open: None, opened: None, failed: false })
     }
 
     fn handle_established_outbound_connection(
         &mut self,
         connection: ConnectionId,
         peer: PeerId,
-        there: &Multiaddr,
+        remote_address: &Multiaddr,
         role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.limits.handle_established_outbound_connection(connection, peer, there, role, port)?;
-        let ask_for = self.dialed.remove(&connection);
-        if ask_for == Some(Purpose::Control) {
+        self.limits.handle_established_outbound_connection(
+            connection,
+            peer,
+            remote_address,
+            role,
+            port,
+        )?;
+        let purpose_to_open = self.dialed.remove(&connection);
+        if purpose_to_open == Some(ConnectionPurpose::Control) {
             // This is another address of a node that is already connected. The other end would take a second
             // pair of connections as a replacement for the first, and close the first.
-            if self.controls.values().any(|connected| *connected == peer) {
+            if self.dialed_controls.values().any(|connected| *connected == peer) {
                 return Err(ConnectionDenied::new(super::CONNECTED_ALREADY));
             }
-            self.controls.insert(connection, peer);
+            self.dialed_controls.insert(connection, peer);
         }
-        Ok(Handler { ask_for, opened: None, failed: false })
+        Ok(Handler { purpose_to_open, opened: None, failed: false })
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         if let FromSwarm::ConnectionClosed(closed) = &event {
-            self.unproven.leave(closed.connection_id);
+            self.unproven.remove(closed.connection_id);
         }
         self.limits.on_swarm_event(event);
     }
@@ -205,9 +217,15 @@ impl NetworkBehaviour for Behaviour {
     ) {
         match event {
             Some((protocol, outbound, stream)) => {
-                self.opened.push_back(Opened { peer, connection, protocol, outbound, stream });
+                self.opened.push_back(OpenedStream {
+                    peer,
+                    connection,
+                    protocol,
+                    outbound,
+                    stream,
+                });
             }
-            None => self.refused.push_back((peer, connection)),
+            None => self.to_close.push_back((peer, connection)),
         }
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -221,7 +239,7 @@ impl NetworkBehaviour for Behaviour {
         if let Some(opened) = self.opened.pop_front() {
             return Poll::Ready(ToSwarm::GenerateEvent(opened));
         }
-        if let Some((peer_id, connection)) = self.refused.pop_front() {
+        if let Some((peer_id, connection)) = self.to_close.pop_front() {
             let connection = libp2p::swarm::CloseConnection::One(connection);
             return Poll::Ready(ToSwarm::CloseConnection { peer_id, connection });
         }
@@ -232,21 +250,21 @@ impl NetworkBehaviour for Behaviour {
 
 /// Handler of one connection: opens the stream, or waits for the other end's.
 pub(super) struct Handler {
-    ask_for: Option<Purpose>,
-    opened: Option<(Protocol, bool, Stream)>,
+    purpose_to_open: Option<ConnectionPurpose>,
+    opened: Option<(WireProtocol, bool, Stream)>,
     failed: bool,
 }
 
 impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
-    type ToBehaviour = Option<(Protocol, bool, Stream)>;
-    type InboundProtocol = Offer;
-    type OutboundProtocol = Offer;
+    type ToBehaviour = Option<(WireProtocol, bool, Stream)>;
+    type InboundProtocol = ProtocolOffer;
+    type OutboundProtocol = ProtocolOffer;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
-    fn listen_protocol(&self) -> SubstreamProtocol<Offer, ()> {
-        SubstreamProtocol::new(Offer(None), ())
+    fn listen_protocol(&self) -> SubstreamProtocol<ProtocolOffer, ()> {
+        SubstreamProtocol::new(ProtocolOffer(None), ())
     }
 
     fn connection_keep_alive(&self) -> bool {
@@ -256,9 +274,9 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         _: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Offer, (), Self::ToBehaviour>> {
-        if let Some(purpose) = self.ask_for.take() {
-            let protocol = SubstreamProtocol::new(Offer(Some(purpose)), ());
+    ) -> Poll<ConnectionHandlerEvent<ProtocolOffer, (), Self::ToBehaviour>> {
+        if let Some(purpose) = self.purpose_to_open.take() {
+            let protocol = SubstreamProtocol::new(ProtocolOffer(Some(purpose)), ());
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         if let Some(opened) = self.opened.take() {
@@ -274,7 +292,10 @@ impl ConnectionHandler for Handler {
         match event {}
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Offer, (), ()>) {
+    fn on_connection_event(
+        &mut self,
+        event: ConnectionEvent<'_, ProtocolOffer, ProtocolOffer, (), ()>,
+    ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(opened) => {
                 let (protocol, stream) = opened.protocol;
@@ -294,36 +315,38 @@ impl ConnectionHandler for Handler {
 
 /// Protocols that are offered for a stream: those of one purpose by a dialer, all by a listener.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Offer(Option<Purpose>);
+pub(super) struct ProtocolOffer(Option<ConnectionPurpose>);
 
-impl UpgradeInfo for Offer {
-    type Info = Protocol;
-    type InfoIter = Vec<Protocol>;
+impl UpgradeInfo for ProtocolOffer {
+    type Info = WireProtocol;
+    type InfoIter = Vec<WireProtocol>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         match self.0 {
             Some(purpose) => purpose.protocols(),
-            None => [Purpose::Control, Purpose::Bulk].map(Purpose::protocols).concat(),
+            None => [ConnectionPurpose::Control, ConnectionPurpose::Bulk]
+                .map(ConnectionPurpose::protocols)
+                .concat(),
         }
     }
 }
 
-impl InboundUpgrade<Stream> for Offer {
-    type Output = (Protocol, Stream);
+impl InboundUpgrade<Stream> for ProtocolOffer {
+    type Output = (WireProtocol, Stream);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_inbound(self, stream: Stream, protocol: Protocol) -> Self::Future {
+    fn upgrade_inbound(self, stream: Stream, protocol: WireProtocol) -> Self::Future {
         ready(Ok((protocol, stream)))
     }
 }
 
-impl OutboundUpgrade<Stream> for Offer {
-    type Output = (Protocol, Stream);
+impl OutboundUpgrade<Stream> for ProtocolOffer {
+    type Output = (WireProtocol, Stream);
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Infallible>>;
 
-    fn upgrade_outbound(self, stream: Stream, protocol: Protocol) -> Self::Future {
+    fn upgrade_outbound(self, stream: Stream, protocol: WireProtocol) -> Self::Future {
         ready(Ok((protocol, stream)))
     }
 }

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_head_of_a_chunk_keeps_its_form() {
+    fn bulk_header_encoding_is_stable() {
         let frame = BulkFrame {
             release: ReleaseId([7; 32]),
             manifest: false,

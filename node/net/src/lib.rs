@@ -11,11 +11,11 @@
 
 mod behaviour;
 mod bulk_frame;
+mod event_loop;
 mod pairs;
 mod single_stream;
 pub(crate) mod socket;
 mod stream;
-mod task;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -33,15 +33,15 @@ use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use baton_host::quota::Source;
+use baton_host::connection_limit::ConnectionSource;
 pub use bulk_frame::BulkFrame;
-use stream::Outlet;
+use stream::SendQueue;
 
 /// Events that may wait for the node's loop. When it lags, reading waits.
-const EVENTS_MAX: usize = 4096;
+const EVENT_QUEUE_MAX: usize = 4096;
 
 /// Bytes of control frames that may wait for the node's loop: 16 of the longest, or thousands of usual ones.
-const EVENT_BYTES_MAX: usize = 16 * CONTROL_FRAME_BYTES_MAX;
+const EVENT_QUEUE_BYTES_MAX: usize = 16 * CONTROL_FRAME_BYTES_MAX;
 
 /// Chunks that may wait to be written.
 const BULK_EVENTS_MAX: usize = 1024;
@@ -57,13 +57,13 @@ pub struct NetConfig {
     /// Addresses to listen on. Port 0 takes any free port.
     pub listen: Vec<SocketAddr>,
     /// Timeout for each step until a connection is usable: the handshakes of the transport, the opening of both
-    /// connections with their streams, and the peer's proof. Usually [`OPEN_WITHIN`].
-    pub open_within: Duration,
+    /// connections with their streams, and the peer's proof. Usually [`DEFAULT_OPEN_TIMEOUT`].
+    pub open_timeout: Duration,
 }
 
 /// Usual timeout: enough for a handshake over a slow link and a busy processor, and short for a peer that only
 /// occupies a connection.
-pub const OPEN_WITHIN: Duration = Duration::from_secs(10);
+pub const DEFAULT_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reason of an unneeded dial.
 pub const CONNECTED_ALREADY: &str = "connected already";
@@ -101,7 +101,7 @@ pub enum NetEvent {
         /// Content of the frame.
         bytes: Vec<u8>,
         /// Share of the bytes that may wait.
-        room: OwnedSemaphorePermit,
+        queue_permit: OwnedSemaphorePermit,
     },
     /// A chunk was handed to the socket.
     BulkSent {
@@ -127,7 +127,7 @@ pub struct BulkEvent {
     /// The chunk.
     pub frame: BulkFrame,
     /// Share of the bytes that may wait.
-    pub room: OwnedSemaphorePermit,
+    pub queue_permit: OwnedSemaphorePermit,
 }
 
 /// Reason why the network could not be started.
@@ -149,19 +149,19 @@ pub enum NetError {
 /// Handle of the network. Cheap to clone; no call blocks.
 #[derive(Clone)]
 pub struct NetHandle {
-    orders: mpsc::UnboundedSender<Order>,
-    outlets: Outlets,
+    commands: mpsc::UnboundedSender<NetCommand>,
+    send_queues: SendQueueMap,
     listening: Vec<SocketAddr>,
 }
 
-pub(crate) type Outlets = Arc<Mutex<BTreeMap<NodeId, Outlet>>>;
+pub(crate) type SendQueueMap = Arc<Mutex<BTreeMap<NodeId, SendQueue>>>;
 
 /// Request to the loop. The peer limits how many there are.
-pub(crate) enum Order {
+pub(crate) enum NetCommand {
     Dial(String, Option<NodeId>),
     Disconnect(NodeId, String),
     Admit(NodeId),
-    Reserve(usize, BTreeSet<Source>),
+    Reserve(usize, BTreeSet<ConnectionSource>),
     Shutdown,
 }
 
@@ -186,19 +186,19 @@ impl Net {
     }
 
     async fn listen(config: NetConfig) -> Result<Self, NetError> {
-        let (orders, taken) = mpsc::unbounded_channel();
-        let (tell_events, events) = mpsc::channel(EVENTS_MAX);
-        let (tell_bulk, bulk) = mpsc::channel(BULK_EVENTS_MAX);
-        let outlets = Outlets::default();
-        let told = task::Told {
-            events: tell_events,
-            event_room: Arc::new(Semaphore::new(EVENT_BYTES_MAX)),
-            bulk: tell_bulk,
-            bulk_room: Arc::new(Semaphore::new(BULK_BYTES_MAX)),
-            outlets: Arc::clone(&outlets),
+        let (commands, command_receiver) = mpsc::unbounded_channel();
+        let (event_sender, events) = mpsc::channel(EVENT_QUEUE_MAX);
+        let (bulk_sender, bulk) = mpsc::channel(BULK_EVENTS_MAX);
+        let send_queues = SendQueueMap::default();
+        let channels = event_loop::EventChannels {
+            events: event_sender,
+            event_free_bytes: Arc::new(Semaphore::new(EVENT_QUEUE_BYTES_MAX)),
+            bulk: bulk_sender,
+            bulk_free_bytes: Arc::new(Semaphore::new(BULK_BYTES_MAX)),
+            send_queues: Arc::clone(&send_queues),
         };
-        let listening = task::start(&config, taken, told).await?;
-        Ok(Self { handle: NetHandle { orders, outlets, listening }, events, bulk })
+        let listening = event_loop::start(&config, command_receiver, channels).await?;
+        Ok(Self { handle: NetHandle { commands, send_queues, listening }, events, bulk })
     }
 }
 
@@ -209,13 +209,13 @@ impl NetHandle {
     }
 
     /// Opens both connections to `host:port`. The result is a `Connected` or `DialFailed` event.
-    pub fn dial(&self, address: String, expect: Option<NodeId>) {
-        let _ = self.orders.send(Order::Dial(address, expect));
+    pub fn dial(&self, address: String, expected_node: Option<NodeId>) {
+        let _ = self.commands.send(NetCommand::Dial(address, expected_node));
     }
 
     /// Sends a control frame. A peer that does not read its frames is disconnected.
     pub fn send_control(&self, to: NodeId, bytes: Vec<u8>) {
-        let result = self.with_outlet(to, |outlet| outlet.send_control(bytes));
+        let result = self.with_send_queue(to, |send_queue| send_queue.send_control(bytes));
         if result == Some(false) {
             self.disconnect(to, "it does not read what it is sent".to_owned());
         }
@@ -223,39 +223,39 @@ impl NetHandle {
 
     /// Sends a chunk. Returns false if there is no connection or its queue is full.
     pub fn send_bulk(&self, to: NodeId, ticket: u64, frame: BulkFrame) -> bool {
-        self.with_outlet(to, |outlet| outlet.send_bulk(ticket, frame)).unwrap_or(false)
+        self.with_send_queue(to, |send_queue| send_queue.send_bulk(ticket, frame)).unwrap_or(false)
     }
 
     /// Cancels a chunk that still waits to be sent.
     pub fn cancel_bulk(&self, to: NodeId, ticket: u64) {
-        self.with_outlet(to, |outlet| outlet.cancel_bulk(ticket));
+        self.with_send_queue(to, |send_queue| send_queue.cancel_bulk(ticket));
     }
 
     /// Closes both connections to a node.
     pub fn disconnect(&self, node: NodeId, reason: String) {
-        let _ = self.orders.send(Order::Disconnect(node, reason));
+        let _ = self.commands.send(NetCommand::Disconnect(node, reason));
     }
 
     /// Lets a node that has proved its membership send more than a few frames.
     pub fn admit(&self, node: NodeId) {
-        self.with_outlet(node, |outlet| outlet.admit());
-        let _ = self.orders.send(Order::Admit(node));
+        self.with_send_queue(node, |send_queue| send_queue.admit());
+        let _ = self.commands.send(NetCommand::Admit(node));
     }
 
     /// Makes room for the connections of so many members. Their addresses get slots of their own, so that a flood from
     /// elsewhere cannot keep them out.
     pub fn reserve(&self, members: usize, addresses: impl IntoIterator<Item = IpAddr>) {
-        let sources = addresses.into_iter().map(Source::from).collect_set();
-        let _ = self.orders.send(Order::Reserve(members, sources));
+        let sources = addresses.into_iter().map(ConnectionSource::from).collect_set();
+        let _ = self.commands.send(NetCommand::Reserve(members, sources));
     }
 
     /// Closes all connections.
     pub fn shutdown(&self) {
-        let _ = self.orders.send(Order::Shutdown);
+        let _ = self.commands.send(NetCommand::Shutdown);
     }
 
-    fn with_outlet<T>(&self, node: NodeId, act: impl FnOnce(&Outlet) -> T) -> Option<T> {
-        let outlets = self.outlets.lock().unwrap_or_else(PoisonError::into_inner);
-        outlets.get(&node).map(act)
+    fn with_send_queue<T>(&self, node: NodeId, act: impl FnOnce(&SendQueue) -> T) -> Option<T> {
+        let send_queues = self.send_queues.lock().unwrap_or_else(PoisonError::into_inner);
+        send_queues.get(&node).map(act)
     }
 }

@@ -12,14 +12,14 @@ use baton_base::id::NodeId;
 use baton_base::level::Level;
 use libp2p::swarm::{ConnectionId, Stream};
 
-use super::OPEN_WITHIN;
-use super::behaviour::Purpose;
+use super::DEFAULT_OPEN_TIMEOUT;
+use super::behaviour::ConnectionPurpose;
 
 /// Time after the completion of a pair in which an incoming dial may still have begun before it.
-const SETTLED_AFTER: Duration = OPEN_WITHIN;
+const SETTLE_DURATION: Duration = DEFAULT_OPEN_TIMEOUT;
 
 /// Pair of connections to one node, complete or not.
-pub(super) struct Pair {
+pub(super) struct ConnectionPair {
     /// Whether this node has dialed it.
     pub(super) outbound: bool,
     /// Dialed address.
@@ -29,42 +29,42 @@ pub(super) struct Pair {
     /// Number that distinguishes pairs to the same node.
     pub(super) generation: u64,
     /// Connections by their purpose.
-    pub(super) connections: BTreeMap<Purpose, ConnectionId>,
+    pub(super) connections: BTreeMap<ConnectionPurpose, ConnectionId>,
     /// Streams that wait for the other one of the pair.
-    pub(super) waiting: BTreeMap<Purpose, Stream>,
+    pub(super) waiting: BTreeMap<ConnectionPurpose, Stream>,
     /// Time since which both streams are open and in use.
     pub(super) complete_since: Option<Instant>,
 }
 
-impl Pair {
+impl ConnectionPair {
     fn is_settled(&self, now: Instant) -> bool {
-        self.complete_since.is_some_and(|since| now.duration_since(since) >= SETTLED_AFTER)
+        self.complete_since.is_some_and(|since| now.duration_since(since) >= SETTLE_DURATION)
     }
 }
 
 /// Pairs of one node.
-pub(super) struct Pairs {
-    me: NodeId,
-    pairs: BTreeMap<NodeId, Pair>,
-    generations: u64,
+pub(super) struct ConnectionPairs {
+    local_id: NodeId,
+    pairs: BTreeMap<NodeId, ConnectionPair>,
+    last_generation: u64,
 }
 
 /// Decision on a stream that was opened.
-pub(super) enum Verdict {
+pub(super) enum StreamDecision {
     /// The stream joins the existing pair, or a new one.
     Keep,
     /// The stream replaces this pair, whose connections close.
-    Replace(Pair),
+    Replace(ConnectionPair),
     /// The existing pair is kept instead.
-    Refuse,
+    Reject,
 }
 
-impl Pairs {
+impl ConnectionPairs {
     pub(super) fn new(me: NodeId) -> Self {
-        Self { me, pairs: BTreeMap::new(), generations: 0 }
+        Self { local_id: me, pairs: BTreeMap::new(), last_generation: 0 }
     }
 
-    pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut Pair> {
+    pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut ConnectionPair> {
         self.pairs.get_mut(&node)
     }
 
@@ -72,13 +72,13 @@ impl Pairs {
         self.pairs.contains_key(&node)
     }
 
-    pub(super) fn remove(&mut self, node: NodeId) -> Option<Pair> {
+    pub(super) fn remove(&mut self, node: NodeId) -> Option<ConnectionPair> {
         self.pairs.remove(&node)
     }
 
     /// Returns the node to which a connection belongs.
     pub(super) fn owner(&self, connection: ConnectionId) -> Option<NodeId> {
-        let owns = |pair: &Pair| pair.connections.values().any(|it| *it == connection);
+        let owns = |pair: &ConnectionPair| pair.connections.values().any(|it| *it == connection);
         self.pairs.iter().find(|(_, pair)| owns(pair)).map(|(node, _)| *node)
     }
 
@@ -87,52 +87,52 @@ impl Pairs {
         &mut self,
         node: NodeId,
         outbound: bool,
-        purpose: Purpose,
+        purpose: ConnectionPurpose,
         address: Option<String>,
         now: Instant,
-    ) -> Verdict {
-        let preferred = |outbound: bool| outbound == (self.me < node);
+    ) -> StreamDecision {
+        let preferred = |outbound: bool| outbound == (self.local_id < node);
         match self.pairs.get(&node) {
-            None if purpose == Purpose::Control => {
-                self.begin(node, outbound, address);
-                Verdict::Keep
+            None if purpose == ConnectionPurpose::Control => {
+                self.insert_pair(node, outbound, address);
+                StreamDecision::Keep
             }
             // The control connection of this bulk connection is gone.
-            None => Verdict::Refuse,
+            None => StreamDecision::Reject,
             Some(pair) if pair.outbound == outbound => {
                 if !pair.connections.contains_key(&purpose) {
-                    return Verdict::Keep;
+                    return StreamDecision::Keep;
                 }
-                if purpose == Purpose::Bulk {
-                    return Verdict::Refuse;
+                if purpose == ConnectionPurpose::Bulk {
+                    return StreamDecision::Reject;
                 }
                 // The other end dials again, so it has lost the old pair.
                 self.replace(node, outbound, address)
             }
-            Some(pair) if purpose == Purpose::Control => {
-                let anew = !outbound && pair.is_settled(now);
-                if anew || preferred(outbound) {
+            Some(pair) if purpose == ConnectionPurpose::Control => {
+                let is_redial = !outbound && pair.is_settled(now);
+                if is_redial || preferred(outbound) {
                     return self.replace(node, outbound, address);
                 }
-                Verdict::Refuse
+                StreamDecision::Reject
             }
-            Some(_) => Verdict::Refuse,
+            Some(_) => StreamDecision::Reject,
         }
     }
 
-    fn replace(&mut self, node: NodeId, outbound: bool, address: Option<String>) -> Verdict {
+    fn replace(&mut self, node: NodeId, outbound: bool, address: Option<String>) -> StreamDecision {
         let old = self.pairs.remove(&node);
-        self.begin(node, outbound, address);
-        old.map_or(Verdict::Keep, Verdict::Replace)
+        self.insert_pair(node, outbound, address);
+        old.map_or(StreamDecision::Keep, StreamDecision::Replace)
     }
 
-    fn begin(&mut self, node: NodeId, outbound: bool, address: Option<String>) {
-        self.generations += 1;
-        let pair = Pair {
+    fn insert_pair(&mut self, node: NodeId, outbound: bool, address: Option<String>) {
+        self.last_generation += 1;
+        let pair = ConnectionPair {
             outbound,
             address,
             level: Level::LOWEST,
-            generation: self.generations,
+            generation: self.last_generation,
             connections: BTreeMap::new(),
             waiting: BTreeMap::new(),
             complete_since: None,
@@ -148,22 +148,22 @@ mod tests {
     const OTHER: NodeId = NodeId([5; 32]);
 
     /// Returns the decision on a dial by a node that this node has dialed `ago` before.
-    fn inbound(me: u8, ago: Duration) -> Verdict {
-        let (mut pairs, begun) = (Pairs::new(NodeId([me; 32])), Instant::now());
-        let control = Purpose::Control;
-        assert!(matches!(pairs.decide(OTHER, true, control, None, begun), Verdict::Keep));
+    fn inbound(me: u8, ago: Duration) -> StreamDecision {
+        let (mut pairs, begun) = (ConnectionPairs::new(NodeId([me; 32])), Instant::now());
+        let control = ConnectionPurpose::Control;
+        assert!(matches!(pairs.decide(OTHER, true, control, None, begun), StreamDecision::Keep));
         pairs.get_mut(OTHER).unwrap().complete_since = Some(begun);
         pairs.decide(OTHER, false, control, None, begun + ago)
     }
 
     #[test]
-    fn of_two_that_dial_each_other_the_lower_one_wins() {
-        assert!(matches!(inbound(1, Duration::ZERO), Verdict::Refuse));
-        assert!(matches!(inbound(9, Duration::ZERO), Verdict::Replace(_)));
+    fn lower_node_id_wins_a_simultaneous_dial() {
+        assert!(matches!(inbound(1, Duration::ZERO), StreamDecision::Reject));
+        assert!(matches!(inbound(9, Duration::ZERO), StreamDecision::Replace(_)));
     }
 
     #[test]
-    fn who_dials_long_after_it_was_connected_is_let_in() {
-        assert!(matches!(inbound(1, SETTLED_AFTER), Verdict::Replace(_)));
+    fn late_dial_replaces_the_existing_pair() {
+        assert!(matches!(inbound(1, SETTLE_DURATION), StreamDecision::Replace(_)));
     }
 }

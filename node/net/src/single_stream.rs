@@ -22,10 +22,10 @@ type Connection = TlsStream<TcpStream>;
 const RECORD_BYTES_MAX: usize = 5 + 16 * 1024 + 256;
 
 /// Most bytes that gather in a socket before its reader is woken.
-const GATHERED_BYTES_MAX: usize = 256 * 1024;
+const LOW_WATER_BYTES_MAX: usize = 256 * 1024;
 
 /// Half of a connection that libp2p keeps. It ends together with its stream.
-pub(super) struct Muxer {
+pub(super) struct SingleStreamMuxer {
     /// Stream, until libp2p has asked for it.
     stream: Option<Stream>,
     is_dialer: bool,
@@ -39,18 +39,18 @@ pub(super) struct Stream {
     connection: Connection,
     muxer: oneshot::Sender<Infallible>,
     /// Bytes that must be in the socket before the kernel wakes the reader.
-    awaited_bytes: usize,
+    low_water_bytes: usize,
 }
 
-fn closed() -> io::Error {
+fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "closed")
 }
 
-impl Muxer {
+impl SingleStreamMuxer {
     pub(super) fn new(connection: Connection, is_dialer: bool) -> Self {
         let (muxer, stream_dropped) = oneshot::channel();
         Self {
-            stream: Some(Stream { connection, muxer, awaited_bytes: 1 }),
+            stream: Some(Stream { connection, muxer, low_water_bytes: 1 }),
             is_dialer,
             stream_dropped,
         }
@@ -63,7 +63,7 @@ impl Muxer {
     }
 }
 
-impl StreamMuxer for Muxer {
+impl StreamMuxer for SingleStreamMuxer {
     type Substream = Stream;
     type Error = io::Error;
 
@@ -85,16 +85,16 @@ impl StreamMuxer for Muxer {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<StreamMuxerEvent>> {
         let _ = ready!(self.stream_dropped.poll_unpin(context));
-        Poll::Ready(Err(closed()))
+        Poll::Ready(Err(closed_error()))
     }
 }
 
 impl Stream {
     /// Lets the reader sleep until most of the bytes that it wants have arrived. On a slow link, it would otherwise wake for each
     /// packet, which costs more than decrypting, hashing and writing the chunk.
-    fn await_bytes(&mut self, wanted: usize) {
-        let certain = wanted.saturating_sub(RECORD_BYTES_MAX).clamp(1, GATHERED_BYTES_MAX);
-        if std::mem::replace(&mut self.awaited_bytes, certain) != certain {
+    fn set_low_water(&mut self, requested: usize) {
+        let certain = requested.saturating_sub(RECORD_BYTES_MAX).clamp(1, LOW_WATER_BYTES_MAX);
+        if std::mem::replace(&mut self.low_water_bytes, certain) != certain {
             socket::set_receive_low_water(&self.connection.get_ref().0.0, certain);
         }
     }
@@ -107,16 +107,16 @@ impl AsyncRead for Stream {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         if self.muxer.poll_canceled(context).is_ready() {
-            return Poll::Ready(Err(closed()));
+            return Poll::Ready(Err(closed_error()));
         }
         // TLS has a long text for a peer that has closed its socket without a word, as all nodes do.
-        let plain = |error: io::Error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => closed(),
+        let shorten = |error: io::Error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => closed_error(),
             _ => error,
         };
-        let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(plain);
+        let read = Pin::new(&mut self.connection).poll_read(context, buffer).map_err(shorten);
         if read.is_pending() {
-            self.await_bytes(buffer.len());
+            self.set_low_water(buffer.len());
         }
         read
     }

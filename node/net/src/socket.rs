@@ -9,11 +9,11 @@ use tokio::time::timeout;
 
 /// Timeout for the first bytes of a dialer. The dialer speaks first, so this covers one round trip on a long
 /// link and some lost packets.
-const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(3);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits until the dialer of an accepted connection has sent something.
 pub(super) async fn await_first_bytes(stream: &TcpStream) -> io::Result<()> {
-    timeout(FIRST_BYTES_WITHIN, stream.readable()).await?
+    timeout(FIRST_BYTES_TIMEOUT, stream.readable()).await?
 }
 
 /// Makes a socket count as readable only once it holds so many bytes, or has ended. A kernel without this option only wakes the reader

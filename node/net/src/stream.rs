@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::bulk_frame::BULK_HEADER_BYTES;
-use super::task::Told;
+use super::event_loop::EventChannels;
 use super::{BulkEvent, BulkFrame, NetEvent};
 
 /// Control frames that may wait for one peer: some seconds of a busy mesh.
@@ -37,53 +37,55 @@ const UNPROVEN_FRAME_BYTES_MAX: usize = 64 * 1024;
 const FIRST_WRITE_BYTES: usize = 2 * 16 * 1024 - 4 - BULK_HEADER_BYTES;
 
 /// Bytes up to which small chunks that are waiting go into one write.
-const GATHERED_BYTES: usize = 64 * 1024;
+const WRITE_BATCH_BYTES: usize = 64 * 1024;
 
 /// Control frame in a queue, with its share of the queue's bytes.
-struct Queued {
+struct QueuedFrame {
     frame: Vec<u8>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Sending ends of the queues to one peer.
-pub(crate) struct Outlet {
-    control: mpsc::Sender<Queued>,
+pub(crate) struct SendQueue {
+    control: mpsc::Sender<QueuedFrame>,
     /// Bytes that may still be queued.
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
     bulk: mpsc::Sender<(u64, BulkFrame)>,
     canceled: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Sender<bool>,
 }
 
-/// Receiving ends of the queues of an [`Outlet`].
-pub(super) struct Inlet {
-    control: mpsc::Receiver<Queued>,
+/// Receiving ends of the queues of an [`SendQueue`].
+pub(super) struct SendQueueReceiver {
+    control: mpsc::Receiver<QueuedFrame>,
     bulk: mpsc::Receiver<(u64, BulkFrame)>,
     canceled: Arc<Mutex<BTreeSet<u64>>>,
     admitted: watch::Receiver<bool>,
 }
 
-impl Outlet {
-    pub(super) fn new() -> (Self, Inlet) {
+impl SendQueue {
+    pub(super) fn new() -> (Self, SendQueueReceiver) {
         let (control, control_out) = mpsc::channel(CONTROL_QUEUE_MAX);
         let (bulk, bulk_out) = mpsc::channel(BULK_QUEUE_MAX);
         let (admitted, is_admitted) = watch::channel(false);
         let canceled = Arc::<Mutex<BTreeSet<u64>>>::default();
-        let inlet = Inlet {
+        let receiver = SendQueueReceiver {
             control: control_out,
             bulk: bulk_out,
             canceled: Arc::clone(&canceled),
             admitted: is_admitted,
         };
         let room = Arc::new(Semaphore::new(CONTROL_QUEUE_BYTES_MAX));
-        (Self { control, room, bulk, canceled, admitted }, inlet)
+        (Self { control, free_bytes: room, bulk, canceled, admitted }, receiver)
     }
 
     /// Returns false if the queue is full.
     pub(crate) fn send_control(&self, frame: Vec<u8>) -> bool {
         let bytes = u32::try_from(frame.len()).unwrap_or(u32::MAX);
-        let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else { return false };
-        let queued = self.control.try_send(Queued { frame, _room: room });
+        let Ok(room) = Arc::clone(&self.free_bytes).try_acquire_many_owned(bytes) else {
+            return false;
+        };
+        let queued = self.control.try_send(QueuedFrame { frame, _permit: room });
         !matches!(queued, Err(mpsc::error::TrySendError::Full(_)))
     }
 
@@ -109,20 +111,20 @@ pub(super) async fn run(
     node: NodeId,
     control: Stream,
     bulk: Stream,
-    inlet: Inlet,
-    within: Duration,
-    told: Told,
+    receiver: SendQueueReceiver,
+    admission_timeout: Duration,
+    channels: EventChannels,
 ) -> String {
     let (control_in, control_out) = control.split();
     let (bulk_in, bulk_out) = bulk.split();
-    let Inlet { control, bulk, canceled, admitted } = inlet;
-    let admitted = Admission { admitted, until: Instant::now() + within };
+    let SendQueueReceiver { control, bulk, canceled, admitted } = receiver;
+    let admitted = Admission { admitted, deadline: Instant::now() + admission_timeout };
     // Each direction of each stream has a task, so that a peer that reads slowly does not hold up what it sends.
     let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn(read_control(node, control_in, told.clone(), admitted.clone()));
+    tasks.spawn(read_control(node, control_in, channels.clone(), admitted.clone()));
     tasks.spawn(write_control(control_out, control));
-    tasks.spawn(write_bulk(node, bulk_out, bulk, canceled, told.events.clone()));
-    tasks.spawn(read_bulk(node, bulk_in, told, admitted));
+    tasks.spawn(write_bulk(node, bulk_out, bulk, canceled, channels.events.clone()));
+    tasks.spawn(read_bulk(node, bulk_in, channels, admitted));
     let ended = tasks.join_next().await;
     tasks.abort_all();
     match ended {
@@ -157,24 +159,27 @@ async fn read_frame(stream: &mut ReadHalf<Stream>, limit: usize) -> io::Result<V
 #[derive(Clone)]
 struct Admission {
     admitted: watch::Receiver<bool>,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Admission {
-    async fn granted(&mut self) -> io::Result<()> {
-        let waited = timeout_at(self.until, self.admitted.wait_for(|it| *it)).await;
+    async fn wait_until_admitted(&mut self) -> io::Result<()> {
+        let waited = timeout_at(self.deadline, self.admitted.wait_for(|it| *it)).await;
         let late =
             || io::Error::new(io::ErrorKind::PermissionDenied, "it has not proved itself in time");
         waited.map_err(|_| late())?.map(|_| ()).map_err(|_| late())
     }
 
     /// Reads from a peer that may not be admitted yet. Fails if the peer is not admitted in time.
-    async fn guard<T>(&mut self, read: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    async fn read_with_deadline<T>(
+        &mut self,
+        read: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
         let mut read = pin!(read);
         tokio::select! {
             biased;
             read = &mut read => read,
-            granted = self.granted() => {
+            granted = self.wait_until_admitted() => {
                 granted?;
                 read.await
             }
@@ -185,40 +190,44 @@ impl Admission {
 async fn read_control(
     from: NodeId,
     mut stream: ReadHalf<Stream>,
-    told: Told,
+    channels: EventChannels,
     mut admission: Admission,
 ) -> io::Result<()> {
     for _ in 0..UNPROVEN_FRAMES_MAX {
-        let length = admission.guard(read_length(&mut stream, CONTROL_FRAME_BYTES_MAX)).await?;
+        let length =
+            admission.read_with_deadline(read_length(&mut stream, CONTROL_FRAME_BYTES_MAX)).await?;
         if length > UNPROVEN_FRAME_BYTES_MAX {
-            admission.granted().await?;
+            admission.wait_until_admitted().await?;
         }
-        let bytes = admission.guard(read_body(&mut stream, length)).await?;
-        tell_control(&told, from, bytes).await?;
+        let bytes = admission.read_with_deadline(read_body(&mut stream, length)).await?;
+        forward_control(&channels, from, bytes).await?;
     }
-    admission.granted().await?;
+    admission.wait_until_admitted().await?;
     loop {
         let bytes = read_frame(&mut stream, CONTROL_FRAME_BYTES_MAX).await?;
-        tell_control(&told, from, bytes).await?;
+        forward_control(&channels, from, bytes).await?;
     }
 }
 
-async fn tell_control(told: &Told, from: NodeId, bytes: Vec<u8>) -> io::Result<()> {
-    let room = room_for(bytes.len(), &told.event_room).await?;
-    let _ = told.events.send(NetEvent::Control { from, bytes, room }).await;
+async fn forward_control(channels: &EventChannels, from: NodeId, bytes: Vec<u8>) -> io::Result<()> {
+    let room = reserve_queue_bytes(bytes.len(), &channels.event_free_bytes).await?;
+    let _ = channels.events.send(NetEvent::Control { from, bytes, queue_permit: room }).await;
     Ok(())
 }
 
 /// Waits until a queue has room for a received frame. A frame that is still arriving takes none, because a slow
 /// peer would block the others.
-async fn room_for(bytes: usize, room: &Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
+async fn reserve_queue_bytes(
+    bytes: usize,
+    room: &Arc<Semaphore>,
+) -> io::Result<OwnedSemaphorePermit> {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     Arc::clone(room).acquire_many_owned(bytes).await.map_err(io::Error::other)
 }
 
 async fn write_control(
     mut stream: WriteHalf<Stream>,
-    mut queue: mpsc::Receiver<Queued>,
+    mut queue: mpsc::Receiver<QueuedFrame>,
 ) -> io::Result<()> {
     let mut buffer = Vec::new();
     while let Some(queued) = queue.recv().await {
@@ -244,10 +253,10 @@ fn append(buffer: &mut Vec<u8>, frame: &[u8]) {
 async fn read_bulk(
     from: NodeId,
     mut stream: ReadHalf<Stream>,
-    told: Told,
+    channels: EventChannels,
     mut admission: Admission,
 ) -> io::Result<()> {
-    admission.granted().await?;
+    admission.wait_until_admitted().await?;
     loop {
         let length = read_length(&mut stream, CHUNK_BYTES_MAX + BULK_HEADER_BYTES).await?;
         let length = length.checked_sub(BULK_HEADER_BYTES).ok_or(io::ErrorKind::InvalidData)?;
@@ -255,8 +264,8 @@ async fn read_bulk(
         stream.read_exact(&mut header).await?;
         let bytes = read_body(&mut stream, length).await?;
         let frame = BulkFrame::decode(&header, bytes).ok_or(io::ErrorKind::InvalidData)?;
-        let room = room_for(frame.bytes.len(), &told.bulk_room).await?;
-        let _ = told.bulk.send(BulkEvent { from, frame, room }).await;
+        let room = reserve_queue_bytes(frame.bytes.len(), &channels.bulk_free_bytes).await?;
+        let _ = channels.bulk.send(BulkEvent { from, frame, queue_permit: room }).await;
     }
 }
 
@@ -283,7 +292,7 @@ async fn write_bulk(
             if !rest.is_empty() {
                 stream.write_all(&std::mem::take(&mut buffer)).await?;
                 stream.write_all(rest).await?;
-            } else if buffer.len() < GATHERED_BYTES {
+            } else if buffer.len() < WRITE_BATCH_BYTES {
                 next = queue.try_recv().ok();
             }
         }

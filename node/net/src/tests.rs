@@ -15,14 +15,14 @@ use tokio::time::timeout;
 
 use super::behaviour::UNPROVEN_MAX;
 use super::{Net, NetConfig, NetEvent, transport};
-use baton_host::quota::Places;
+use baton_host::connection_limit::ConnectionLimiter;
 
-const SHORT: Duration = Duration::from_millis(300);
-const SOON: Duration = Duration::from_secs(20);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn config(number: u8) -> NetConfig {
     let listen = vec!["127.0.0.1:0".parse().unwrap()];
-    NetConfig { key_seed: [number; 32], listen, open_within: SHORT }
+    NetConfig { key_seed: [number; 32], listen, open_timeout: SHORT_TIMEOUT }
 }
 
 fn address(net: &Net) -> Multiaddr {
@@ -32,8 +32,8 @@ fn address(net: &Net) -> Multiaddr {
 
 /// Connects to `net` with a key. Returns a future that ends once `net` has closed the connection. `purpose` is the stream that the
 /// peer opens, if any.
-async fn peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'static, ()> {
-    let mut transport = transport::build(key, SOON, Places::new(1)).unwrap();
+async fn connect_peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'static, ()> {
+    let mut transport = transport::build(key, LONG_TIMEOUT, ConnectionLimiter::new(1)).unwrap();
     let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
     // On a busy machine even the handshake may time out.
     let Ok((_, mut muxer)) = transport.dial(address(net), options).unwrap().await else {
@@ -41,7 +41,8 @@ async fn peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'sta
     };
     let mut stream = poll_fn(|context| muxer.poll_outbound_unpin(context)).await.unwrap();
     let line = |text: &str| format!("{}{text}\n", char::from(text.len() as u8 + 1));
-    let request = purpose.map(|it| line("/multistream/1.0.0") + &line(&format!("/baton/{it}/1")));
+    let request =
+        purpose.map(|name| line("/multistream/1.0.0") + &line(&format!("/baton/{name}/1")));
     let _ = stream.write_all(request.unwrap_or_default().as_bytes()).await;
     let _ = stream.flush().await;
     Box::pin(async move {
@@ -51,46 +52,47 @@ async fn peer(net: &Net, key: &Keypair, purpose: Option<&str>) -> BoxFuture<'sta
 }
 
 #[tokio::test]
-async fn who_says_nothing_at_all_is_cut() {
+async fn peer_that_sends_nothing_is_disconnected() {
     let net = Net::start(config(1)).await.unwrap();
     let address = net.handle.listen_addresses()[0];
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let mut bytes = Vec::new();
-    let read = timeout(SOON, tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut bytes)).await;
+    let read =
+        timeout(LONG_TIMEOUT, tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut bytes)).await;
     assert!(read.is_ok(), "held open");
 }
 
 #[tokio::test]
-async fn who_opens_no_stream_or_one_of_the_two_only_is_cut() {
+async fn peer_that_does_not_open_both_streams_is_disconnected() {
     let net = Net::start(config(1)).await.unwrap();
     for purpose in [None, Some("control"), Some("bulk")] {
-        let closed = peer(&net, &Keypair::generate_ed25519(), purpose).await;
-        timeout(SOON / 4, closed).await.expect("the connection is closed in time");
+        let closed = connect_peer(&net, &Keypair::generate_ed25519(), purpose).await;
+        timeout(LONG_TIMEOUT / 4, closed).await.expect("the connection is closed in time");
     }
 }
 
 #[tokio::test]
-async fn one_peer_has_few_connections() {
-    let net = Net::start(NetConfig { open_within: SOON, ..config(1) }).await.unwrap();
+async fn connections_per_peer_are_limited() {
+    let net = Net::start(NetConfig { open_timeout: LONG_TIMEOUT, ..config(1) }).await.unwrap();
     let key = Keypair::generate_ed25519();
-    let all = join_all((0..40).map(|_| peer(&net, &key, None))).await;
+    let all = join_all((0..40).map(|_| connect_peer(&net, &key, None))).await;
     let mut closed: FuturesUnordered<_> = all.into_iter().collect();
-    let refused = timeout(SOON, closed.by_ref().take(32).count()).await;
+    let refused = timeout(LONG_TIMEOUT, closed.by_ref().take(32).count()).await;
     refused.expect("32 of 40 are refused in time");
-    assert!(timeout(SHORT, closed.next()).await.is_err(), "the others stay");
+    assert!(timeout(SHORT_TIMEOUT, closed.next()).await.is_err(), "the others stay");
 }
 
 #[tokio::test]
-async fn strangers_with_keys_displace_each_other_and_no_member() {
-    let mut net = Net::start(NetConfig { open_within: SOON, ..config(1) }).await.unwrap();
-    let member = Net::start(NetConfig { open_within: SOON, ..config(2) }).await.unwrap();
+async fn unproven_peers_displace_each_other_but_not_a_member() {
+    let mut net = Net::start(NetConfig { open_timeout: LONG_TIMEOUT, ..config(1) }).await.unwrap();
+    let member = Net::start(NetConfig { open_timeout: LONG_TIMEOUT, ..config(2) }).await.unwrap();
     member.handle.dial(net.handle.listen_addresses()[0].to_string(), None);
-    let connected = timeout(SOON, net.events.recv()).await.unwrap();
+    let connected = timeout(LONG_TIMEOUT, net.events.recv()).await.unwrap();
     let Some(NetEvent::Connected { node, .. }) = connected else { panic!("{connected:?}") };
     net.handle.admit(node);
 
     let keys: Vec<_> = (0..=UNPROVEN_MAX).map(|_| Keypair::generate_ed25519()).collect();
-    let strangers = join_all(keys.iter().map(|key| peer(&net, key, None))).await;
-    timeout(SOON / 4, select_all(strangers)).await.expect("one is closed");
-    assert!(timeout(SHORT, net.events.recv()).await.is_err(), "the member stays");
+    let strangers = join_all(keys.iter().map(|key| connect_peer(&net, key, None))).await;
+    timeout(LONG_TIMEOUT / 4, select_all(strangers)).await.expect("one is closed");
+    assert!(timeout(SHORT_TIMEOUT, net.events.recv()).await.is_err(), "the member stays");
 }

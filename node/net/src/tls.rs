@@ -22,7 +22,7 @@ use libp2p::identity::Keypair;
 use libp2p::tls::{self, TlsStream, UpgradeError, certificate};
 
 /// Key of the peer, and the encrypted connection.
-type Secured<C> = Result<(PeerId, TlsStream<C>), UpgradeError>;
+type HandshakeResult<C> = Result<(PeerId, TlsStream<C>), UpgradeError>;
 
 /// Settings of a handshake in which both ends prove their keys.
 #[derive(Clone)]
@@ -33,25 +33,27 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn new(key: &Keypair) -> io::Result<Self> {
-        let usual = tls::make_client_config(key, None).map_err(io::Error::other)?;
-        let mut provider = CryptoProvider::clone(usual.crypto_provider());
+        let default_config = tls::make_client_config(key, None).map_err(io::Error::other)?;
+        let mut provider = CryptoProvider::clone(default_config.crypto_provider());
         if has_aes_instructions() {
             let suites = &mut provider.cipher_suites;
-            suites.sort_by_key(|it| it.suite() == CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
+            suites.sort_by_key(|cipher_suite| {
+                cipher_suite.suite() == CipherSuite::TLS13_CHACHA20_POLY1305_SHA256
+            });
         }
         let mut dialer = ClientConfig::builder_with_provider(provider.into())
             .with_protocol_versions(&[&version::TLS13])
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(KeyVerifier))
-            .with_client_cert_resolver(usual.client_auth_cert_resolver);
-        dialer.alpn_protocols = usual.alpn_protocols;
+            .with_client_cert_resolver(default_config.client_auth_cert_resolver);
+        dialer.alpn_protocols = default_config.alpn_protocols;
         let listener = tls::Config::new(key).map_err(io::Error::other)?;
         Ok(Self { listener, dialer: Arc::new(dialer).into() })
     }
 
     /// Shakes hands as the listener.
-    pub(super) async fn accept<C>(self, socket: C) -> Secured<C>
+    pub(super) async fn accept<C>(self, socket: C) -> HandshakeResult<C>
     where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -59,14 +61,17 @@ impl Tls {
     }
 
     /// Shakes hands as the dialer.
-    pub(super) async fn connect<C: AsyncRead + AsyncWrite + Unpin>(self, socket: C) -> Secured<C> {
+    pub(super) async fn connect<C: AsyncRead + AsyncWrite + Unpin>(
+        self,
+        socket: C,
+    ) -> HandshakeResult<C> {
         // libp2p forbids a server name, and rustls sends none for an address.
         let connecting = self.dialer.connect(ServerName::from(Ipv4Addr::UNSPECIFIED), socket);
         let stream = connecting.await.map_err(UpgradeError::ClientUpgrade)?;
-        let Some([proof]) = stream.get_ref().1.peer_certificates() else {
+        let Some([peer_certificate]) = stream.get_ref().1.peer_certificates() else {
             return Err(UpgradeError::ClientUpgrade(io::Error::other("not one certificate")));
         };
-        let peer = certificate::parse(proof)?.peer_id();
+        let peer = certificate::parse(peer_certificate)?.peer_id();
         Ok((peer, stream.into()))
     }
 }
@@ -87,14 +92,14 @@ struct KeyVerifier;
 impl ServerCertVerifier for KeyVerifier {
     fn verify_server_cert(
         &self,
-        proof: &CertificateDer<'_>,
+        peer_certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // Parsing also verifies that the node's key has signed the key of the certificate.
-        certificate::parse(proof)?;
+        certificate::parse(peer_certificate)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -110,10 +115,14 @@ impl ServerCertVerifier for KeyVerifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        proof: &CertificateDer<'_>,
+        peer_certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::parse(proof)?.verify_signature(signed.scheme, message, signed.signature())?;
+        certificate::parse(peer_certificate)?.verify_signature(
+            signed.scheme,
+            message,
+            signed.signature(),
+        )?;
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -141,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dialer_learns_the_key_and_uses_the_cipher_of_its_processor() {
+    async fn dialer_learns_the_peer_id_and_uses_aes_if_the_cpu_has_it() {
         let key = Keypair::generate_ed25519();
         let (peer, cipher) = dial(tls::make_server_config(&key).unwrap()).await.unwrap();
         assert_eq!(peer, key.public().to_peer_id());
@@ -153,10 +162,11 @@ mod tests {
         let (victim, thief) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
         let mut listener = tls::make_server_config(&thief).unwrap();
         let stolen = certificate::generate(&victim).unwrap().0;
-        let own = certificate::generate(&thief).unwrap().1;
-        let own = listener.crypto_provider().key_provider.load_private_key(own).unwrap();
+        let thief_key = certificate::generate(&thief).unwrap().1;
+        let thief_key =
+            listener.crypto_provider().key_provider.load_private_key(thief_key).unwrap();
         listener.cert_resolver =
-            Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![stolen], own)));
+            Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![stolen], thief_key)));
         assert!(dial(listener).await.is_err());
     }
 }

@@ -18,27 +18,27 @@ use libp2p::multiaddr::{Multiaddr, Protocol};
 use libp2p::tcp::tokio::TcpStream;
 use libp2p::{PeerId, tcp};
 
-use super::single_stream::Muxer;
+use super::single_stream::SingleStreamMuxer;
 use super::socket;
 use super::tls::Tls;
 use baton_host::connection::set_options;
-use baton_host::quota::Places;
+use baton_host::connection_limit::ConnectionLimiter;
 
 /// Connection whose peer is known by its key.
 type Connection = (PeerId, StreamMuxerBox);
 
-/// Returns the transport of the node that has `key`. Each connection must be usable `within` that time.
-/// A connection from outside needs one of the `places` until then.
+/// Returns the transport of the node that has `key`. Each connection must be usable `timeout` that time.
+/// A connection from outside needs one of the `handshake_slots` until then.
 pub(super) fn build(
     key: &Keypair,
-    within: Duration,
-    places: Places,
+    timeout: Duration,
+    handshake_slots: ConnectionLimiter,
 ) -> io::Result<Boxed<Connection>> {
     let tls = Tls::new(key)?;
     let transport = tcp::tokio::Transport::default()
         .and_then(move |stream, endpoint| set_up(stream, endpoint.is_dialer(), tls));
-    let transport = TransportTimeout::new(transport, within).boxed();
-    Ok(Limited { transport, places }.boxed())
+    let transport = TransportTimeout::new(transport, timeout).boxed();
+    Ok(LimitedTransport { transport, handshake_slots }.boxed())
 }
 
 /// Makes a TCP connection usable. Nothing is negotiated, because all nodes use the same layers.
@@ -51,11 +51,11 @@ async fn set_up(stream: TcpStream, is_dialer: bool, tls: Tls) -> io::Result<Conn
         tls.accept(stream).await
     };
     let (peer, stream) = secured.map_err(io::Error::other)?;
-    Ok((peer, StreamMuxerBox::new(Muxer::new(stream, is_dialer))))
+    Ok((peer, StreamMuxerBox::new(SingleStreamMuxer::new(stream, is_dialer))))
 }
 
 /// IP address of a peer, from the address that libp2p has for it.
-pub(super) fn ip_of(address: &Multiaddr) -> IpAddr {
+pub(super) fn ip_address(address: &Multiaddr) -> IpAddr {
     match address.iter().next() {
         Some(Protocol::Ip4(ip)) => ip.into(),
         Some(Protocol::Ip6(ip)) => ip.into(),
@@ -65,12 +65,12 @@ pub(super) fn ip_of(address: &Multiaddr) -> IpAddr {
 }
 
 /// Transport that limits the connections from outside that are being set up.
-struct Limited {
+struct LimitedTransport {
     transport: Boxed<Connection>,
-    places: Places,
+    handshake_slots: ConnectionLimiter,
 }
 
-impl Transport for Limited {
+impl Transport for LimitedTransport {
     type Output = Connection;
     type Error = io::Error;
     type ListenerUpgrade = BoxFuture<'static, io::Result<Connection>>;
@@ -82,11 +82,11 @@ impl Transport for Limited {
     ) -> Poll<Event<Self::ListenerUpgrade, io::Error>> {
         let event = std::task::ready!(Pin::new(&mut self.transport).poll(context));
         let from = match &event {
-            Event::Incoming { send_back_addr, .. } => ip_of(send_back_addr),
+            Event::Incoming { send_back_addr, .. } => ip_address(send_back_addr),
             _ => Ipv4Addr::UNSPECIFIED.into(),
         };
         Poll::Ready(event.map_upgrade(|upgrade| {
-            let upgrade = self.places.serve(from, upgrade);
+            let upgrade = self.handshake_slots.serve(from, upgrade);
             let displaced = |_| io::Error::other("displaced by a newer connection");
             Box::pin(async move { upgrade.await.map_err(displaced)? }) as _
         }))

@@ -24,9 +24,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::askers::{Askers, Question};
+use super::check_history::{CheckHistory, CheckKind};
 use super::{check_request, http_check};
-use baton_host::quota::Places;
+use baton_host::connection_limit::ConnectionLimiter;
 
 /// Connections that are answered at the same time. HAProxy asks every two seconds and hangs up at once, so even
 /// many balancers stay far below.
@@ -46,10 +46,10 @@ const STEERING_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
 const LINE_BYTES_MAX: usize = 128;
 
 /// Timeout for sending the answer, and for the client to hang up after it.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after a connection could not be accepted, for example for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Characters of a reason that are sent. The statistics page shows no more.
 const REASON_CHARS_MAX: usize = 80;
@@ -95,22 +95,22 @@ pub(super) fn one_line(reason: &str) -> String {
 
 /// States of the instances, and the questions about them.
 #[derive(Debug, Default)]
-struct Known {
+struct AgentData {
     states: BTreeMap<InstanceName, AgentState>,
     releases: BTreeMap<InstanceName, ReleaseId>,
-    askers: Askers,
+    history: CheckHistory,
     /// Addresses of daemons that steer nginx, at most [`CONNECTIONS_MAX`].
-    steering: BTreeSet<IpAddr>,
+    nginx_daemons: BTreeSet<IpAddr>,
 }
 
-type States = Arc<Mutex<Known>>;
+type SharedAgentData = Arc<Mutex<AgentData>>;
 
 /// Listener that answers for this node's groups until it is dropped.
 #[derive(Debug)]
 pub struct AgentCheck {
-    states: States,
+    states: SharedAgentData,
     address: SocketAddr,
-    serving: JoinHandle<()>,
+    server_task: JoinHandle<()>,
 }
 
 impl AgentCheck {
@@ -120,13 +120,13 @@ impl AgentCheck {
     /// The address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let listener = match address.ip() == Ipv6Addr::UNSPECIFIED {
-            true => listen_everywhere(address.port())?,
+            true => listen_dual_stack(address.port())?,
             false => TcpListener::bind(address).await?,
         };
         let address = listener.local_addr()?;
-        let states = States::default();
+        let states = SharedAgentData::default();
         let serving = tokio::spawn(serve(listener, states.clone()));
-        Ok(Self { states, address, serving })
+        Ok(Self { states, address, server_task: serving })
     }
 
     /// Returns the listen address.
@@ -136,33 +136,33 @@ impl AgentCheck {
 
     /// Sets the reported state.
     pub fn set(&self, instance: InstanceName, state: AgentState) {
-        locked(&self.states).states.insert(instance, state);
+        lock(&self.states).states.insert(instance, state);
     }
 
     /// Sets the release that an instance runs.
     pub fn set_release(&self, instance: InstanceName, release: ReleaseId) {
-        locked(&self.states).releases.insert(instance, release);
+        lock(&self.states).releases.insert(instance, release);
     }
 
     /// Returns whether balancers check a group only for the whole server.
     pub fn is_checked_as_whole(&self, group: &GroupName) -> bool {
-        locked(&self.states).askers.ask_only_whole(Instant::now(), group)
+        lock(&self.states).history.checks_only_whole_server(Instant::now(), group)
     }
 }
 
 impl Drop for AgentCheck {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.server_task.abort();
     }
 }
 
 /// Locks the states. A panic leaves them whole, because each change is one step.
-fn locked(states: &States) -> std::sync::MutexGuard<'_, Known> {
+fn lock(states: &SharedAgentData) -> std::sync::MutexGuard<'_, AgentData> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Listens on all addresses, whatever `net.ipv6.bindv6only` says. The kernel may be without IPv6.
-fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+fn listen_dual_stack(port: u16) -> io::Result<TcpListener> {
     let (socket, address) = match TcpSocket::new_v6() {
         Ok(socket) => {
             socket2::SockRef::from(&socket).set_only_v6(false)?;
@@ -175,49 +175,50 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn serve(listener: TcpListener, states: States) {
-    let places = Places::new(CONNECTIONS_MAX);
+async fn serve(listener: TcpListener, states: SharedAgentData) {
+    let places = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let states = states.clone();
         // A client that hangs up early asks again in two seconds.
-        let answer = async move { answer(stream, from.ip(), &states).await };
-        let answer = timeout(STEERING_LINE_TIMEOUT + 2 * ANSWER_TIMEOUT, answer);
-        tokio::spawn(places.serve(from.ip(), answer));
+        let response = async move { respond(stream, from.ip(), &states).await };
+        let response = timeout(STEERING_LINE_TIMEOUT + 2 * RESPONSE_TIMEOUT, response);
+        tokio::spawn(places.serve(from.ip(), response));
     }
 }
 
-async fn answer(mut stream: TcpStream, from: IpAddr, states: &States) -> io::Result<()> {
-    let steers = locked(states).steering.contains(&from);
+async fn respond(mut stream: TcpStream, from: IpAddr, states: &SharedAgentData) -> io::Result<()> {
+    let is_nginx_daemon = lock(states).nginx_daemons.contains(&from);
     let line =
-        read_line(&mut stream, if steers { STEERING_LINE_TIMEOUT } else { LINE_TIMEOUT }).await;
-    if !steers && line.ends_with(RELEASE_QUERY_SUFFIX) {
-        locked(states).note_steering(from);
+        read_line(&mut stream, if is_nginx_daemon { STEERING_LINE_TIMEOUT } else { LINE_TIMEOUT })
+            .await;
+    if !is_nginx_daemon && line.ends_with(RELEASE_QUERY_SUFFIX) {
+        lock(states).record_nginx_daemon(from);
     }
-    let answer = match check_request::group_asked_for(&line) {
-        Some(path) => http_check::response(locked(states).health(path).as_ref()),
+    let response = match check_request::requested_group(&line) {
+        Some(path) => http_check::response(lock(states).health(path).as_ref()),
         None => {
             let instance = line.strip_suffix(RELEASE_QUERY_SUFFIX);
             let Some(state) = state_for(instance.unwrap_or(&line), states) else { return Ok(()) };
             let release =
-                instance.and_then(|name| locked(states).releases.get(&name.parse().ok()?).copied());
+                instance.and_then(|name| lock(states).releases.get(&name.parse().ok()?).copied());
             state.to_string() + &release.map(|release| format!("{release}\n")).unwrap_or_default()
         }
     };
-    stream.write_all(answer.as_bytes()).await?;
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
     // Closing with unread bytes would reset the connection, and might discard the answer.
     let mut rest = [0; LINE_BYTES_MAX];
     let hang_up = async { while let Ok(1..) = stream.read(&mut rest).await {} };
-    let _ = timeout(ANSWER_TIMEOUT, hang_up).await;
+    let _ = timeout(RESPONSE_TIMEOUT, hang_up).await;
     Ok(())
 }
 
 /// Reads the client's line until it ends or the time is up.
-async fn read_line(stream: &mut TcpStream, within: Duration) -> String {
+async fn read_line(stream: &mut TcpStream, limit: Duration) -> String {
     let mut bytes = Vec::new();
     let mut reader = stream.take(LINE_BYTES_MAX as u64);
     let read = async {
@@ -228,14 +229,14 @@ async fn read_line(stream: &mut TcpStream, within: Duration) -> String {
             }
         }
     };
-    let _ = timeout(within, read).await;
+    let _ = timeout(limit, read).await;
     String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().trim().to_owned()
 }
 
 /// Returns the state of the group that the line names. Without a name, returns the worst state of all groups.
 /// An unknown name is a mistake in a configuration, or this daemon has just started: then there is no answer.
-fn state_for(line: &str, states: &States) -> Option<AgentState> {
-    let Known { states, askers, .. } = &mut *locked(states);
+fn state_for(line: &str, states: &SharedAgentData) -> Option<AgentState> {
+    let AgentData { states, history: askers, .. } = &mut *lock(states);
     if line.is_empty() {
         return worst(
             states.iter().filter(|(name, _)| name.slot == Slot::First).map(|(_, state)| state),
@@ -244,16 +245,16 @@ fn state_for(line: &str, states: &States) -> Option<AgentState> {
     }
     let name: InstanceName = line.parse().ok()?;
     let state = states.get(&name)?;
-    askers.note(Instant::now(), &name.name, Question::Agent);
+    askers.record(Instant::now(), &name.name, CheckKind::Agent);
     Some(state.clone())
 }
 
-impl Known {
-    fn note_steering(&mut self, from: IpAddr) {
-        if self.steering.len() >= CONNECTIONS_MAX {
-            self.steering.clear();
+impl AgentData {
+    fn record_nginx_daemon(&mut self, from: IpAddr) {
+        if self.nginx_daemons.len() >= CONNECTIONS_MAX {
+            self.nginx_daemons.clear();
         }
-        self.steering.insert(from);
+        self.nginx_daemons.insert(from);
     }
 
     /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise that of the whole server.
@@ -262,8 +263,8 @@ impl Known {
             (path.split('?').next().unwrap_or_default().trim_end_matches('/'), Instant::now());
         let groups = self.states.keys().map(|it| it.name.clone()).collect_set();
         if path.is_empty() {
-            groups.iter().for_each(|it| self.askers.note(now, it, Question::Whole));
-            return worst(groups.iter().filter_map(|it| self.whole(it))).cloned();
+            groups.iter().for_each(|group| self.history.record(now, group, CheckKind::WholeServer));
+            return worst(groups.iter().filter_map(|it| self.best_slot_state(it))).cloned();
         }
         let name = path
             .strip_suffix(":1")
@@ -271,24 +272,26 @@ impl Known {
             .parse()
             .ok()
             .filter(|it: &InstanceName| groups.contains(&it.name))?;
-        let question = match name.slot {
-            Slot::Second => Question::Second,
+        let kind = match name.slot {
+            Slot::Second => CheckKind::SecondSlot,
             // Beside checks of `web:2`, `web` has always stood for the first slot.
-            Slot::First if path.ends_with(":1") || self.askers.ask_for_second(now, &name.name) => {
-                Question::First
+            Slot::First
+                if path.ends_with(":1") || self.history.checks_second_slot(now, &name.name) =>
+            {
+                CheckKind::FirstSlot
             }
-            Slot::First => Question::Whole,
+            Slot::First => CheckKind::WholeServer,
         };
-        self.askers.note(now, &name.name, question);
-        if question == Question::Whole {
-            self.whole(&name.name).cloned()
+        self.history.record(now, &name.name, kind);
+        if kind == CheckKind::WholeServer {
+            self.best_slot_state(&name.name).cloned()
         } else {
             self.states.get(&name).cloned()
         }
     }
 
     /// Returns the state of the slot that serves best.
-    fn whole(&self, group: &GroupName) -> Option<&AgentState> {
+    fn best_slot_state(&self, group: &GroupName) -> Option<&AgentState> {
         Slot::BOTH
             .iter()
             .filter_map(|it| self.states.get(&it.with_name(group)))
@@ -318,7 +321,7 @@ mod tests {
     }
 
     /// Sends `line` and returns the answer.
-    async fn ask(agent: &AgentCheck, line: &str) -> String {
+    async fn query(agent: &AgentCheck, line: &str) -> String {
         let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
         stream.write_all(line.as_bytes()).await.unwrap();
         let mut text = String::new();
@@ -335,9 +338,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_state_has_its_words() {
+    async fn each_state_maps_to_its_keywords() {
         let agent = agent(&[]).await;
-        for (state, words) in [
+        for (state, expected) in [
             (up(100), "up 100%\n"),
             (up(7), "up 7%\n"),
             (up(255), "up 100%\n"),
@@ -347,29 +350,29 @@ mod tests {
             (down("a\nready up 100%\r\n\u{fc}"), "down #a ready up 100%\n"),
         ] {
             agent.set("web".parse().unwrap(), state);
-            let said = ask(&agent, "").await;
-            assert_eq!(said.trim_end(), words.trim_end());
-            assert_eq!(said.matches('\n').count(), 1);
+            let response = query(&agent, "").await;
+            assert_eq!(response.trim_end(), expected.trim_end());
+            assert_eq!(response.matches('\n').count(), 1);
         }
     }
 
     #[tokio::test]
-    async fn a_line_chooses_the_group_and_without_one_the_worst_counts() {
+    async fn line_selects_group_and_empty_line_gets_worst_state() {
         let agent = agent(&[("api", up(50)), ("db", AgentState::Drain), ("web", up(100))]).await;
-        assert_eq!(ask(&agent, "web\n").await, "up 100%\n");
-        assert_eq!(ask(&agent, "api\r\n").await, "up 50%\n");
-        assert_eq!(ask(&agent, "").await, "up 0%\n");
+        assert_eq!(query(&agent, "web\n").await, "up 100%\n");
+        assert_eq!(query(&agent, "api\r\n").await, "up 50%\n");
+        assert_eq!(query(&agent, "").await, "up 0%\n");
         agent.set("db".parse().unwrap(), up(100));
-        assert_eq!(ask(&agent, "").await, "up 50%\n");
+        assert_eq!(query(&agent, "").await, "up 50%\n");
         agent.set("db".parse().unwrap(), down("gone"));
-        assert_eq!(ask(&agent, "\n").await, "down #gone\n");
+        assert_eq!(query(&agent, "\n").await, "down #gone\n");
     }
 
     #[tokio::test]
-    async fn a_busy_balancer_gets_the_state_of_the_slot_that_it_names_late() {
+    async fn slow_nginx_daemon_gets_state_of_requested_slot() {
         let agent = agent(&[("web", AgentState::Idle), ("web:2", up(100))]).await;
         let question = format!("web:2{RELEASE_QUERY_SUFFIX}\n");
-        assert_eq!(ask(&agent, &question).await, "up 100%\n");
+        assert_eq!(query(&agent, &question).await, "up 100%\n");
         let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
         sleep(2 * LINE_TIMEOUT).await;
         stream.write_all(question.as_bytes()).await.unwrap();
@@ -388,24 +391,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_known_is_not_said() {
-        assert_eq!(ask(&agent(&[]).await, "").await, "");
+    async fn unknown_group_gets_no_response() {
+        assert_eq!(query(&agent(&[]).await, "").await, "");
         let agent = agent(&[("web", up(100))]).await;
-        assert_eq!(ask(&agent, "shop\n").await, "");
-        assert_eq!(ask(&agent, "../etc\n").await, "");
+        assert_eq!(query(&agent, "shop\n").await, "");
+        assert_eq!(query(&agent, "../etc\n").await, "");
     }
 
     #[tokio::test]
     async fn an_http_check_is_answered_on_the_same_port() {
         let agent = agent(&[("api", up(100)), ("web", AgentState::Drain)]).await;
         let request = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: web1\r\n\r\n");
-        assert!(ask(&agent, &request("/api")).await.starts_with("HTTP/1.1 200 OK\r\n"));
-        assert!(ask(&agent, &request("/web")).await.starts_with("HTTP/1.1 503 draining\r\n"));
-        assert!(ask(&agent, &request("/")).await.starts_with("HTTP/1.1 503 draining\r\n"));
+        assert!(query(&agent, &request("/api")).await.starts_with("HTTP/1.1 200 OK\r\n"));
+        assert!(query(&agent, &request("/web")).await.starts_with("HTTP/1.1 503 draining\r\n"));
+        assert!(query(&agent, &request("/")).await.starts_with("HTTP/1.1 503 draining\r\n"));
     }
 
     #[tokio::test]
-    async fn a_flood_from_one_address_keeps_no_other_from_an_answer() {
+    async fn flood_from_one_address_does_not_block_others() {
         let agent = agent(&[("web", up(100))]).await;
         let mut flood = Vec::new();
         for _ in 0..2 * CONNECTIONS_MAX {
@@ -413,6 +416,6 @@ mod tests {
             socket.bind("127.0.0.66:0".parse().unwrap()).unwrap();
             flood.push(socket.connect(agent.local_addr()).await.unwrap());
         }
-        assert_eq!(ask(&agent, "web\n").await, "up 100%\n");
+        assert_eq!(query(&agent, "web\n").await, "up 100%\n");
     }
 }

@@ -2,7 +2,7 @@
 
 /// Returns the group that an HTTP request asks for, empty for all groups; `None` if the line is no such
 /// request.
-pub(super) fn group_asked_for(line: &str) -> Option<&str> {
+pub(super) fn requested_group(line: &str) -> Option<&str> {
     let (method, rest) = line.split_once(' ')?;
     let (target, _) = rest.split_once(' ')?;
     matches!(method, "GET" | "HEAD").then(|| target.strip_prefix('/'))?
@@ -14,10 +14,10 @@ mod tests {
 
     #[test]
     fn only_http_requests_name_a_group() {
-        assert_eq!(group_asked_for("GET /web HTTP/1.1"), Some("web"));
-        assert_eq!(group_asked_for("HEAD / HTTP/1.0"), Some(""));
+        assert_eq!(requested_group("GET /web HTTP/1.1"), Some("web"));
+        assert_eq!(requested_group("HEAD / HTTP/1.0"), Some(""));
         for other in ["web", "", "POST /web HTTP/1.1", "GET web HTTP/1.1", "GET /web"] {
-            assert_eq!(group_asked_for(other), None, "{other}");
+            assert_eq!(requested_group(other), None, "{other}");
         }
     }
 }

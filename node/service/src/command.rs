@@ -11,19 +11,19 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use super::secrets::Secrets;
+use super::secrets::SecretRedactor;
 
 /// Characters of a line of output that a report or the log quotes.
-const SHOWN: usize = 200;
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// Last lines that a report quotes. The very last one of an exception is often a bracket.
-const LINES: usize = 5;
+const QUOTED_LINES: usize = 5;
 
 /// Bytes of a line of output that are kept. Secrets must be found in it before it is shortened.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
 /// Lines of each output stream that [`run_logged`] writes to the daemon's log.
-const LOGGED_MAX: usize = 100;
+const LOGGED_LINES_MAX: usize = 100;
 
 /// Time for output to arrive after a command has ended. A process that still holds the pipe then was started by
 /// the command, and is killed.
@@ -31,27 +31,27 @@ const OUTPUT_GRACE: Duration = Duration::from_millis(100);
 
 /// Command that has ended.
 #[derive(Debug)]
-pub struct Ended {
+pub struct CommandExit {
     /// Way in which it has ended.
     pub status: ExitStatus,
     /// Last lines that the command wrote: to its standard error, or else to its standard output.
     lines: Vec<String>,
 }
 
-impl Ended {
+impl CommandExit {
     /// Describes the end without the secrets in the command's output.
-    pub(crate) fn without(self, secrets: &Secrets) -> String {
-        Self { lines: self.lines.iter().map(|line| secrets.hide(line)).collect(), ..self }
+    pub(crate) fn describe_redacted(self, secrets: &SecretRedactor) -> String {
+        Self { lines: self.lines.iter().map(|line| secrets.redact(line)).collect(), ..self }
             .to_string()
     }
 }
 
 /// Returns the beginning of a line, as far as reports quote it.
-pub(crate) fn shortened(line: &str) -> String {
-    line.chars().take(SHOWN).collect()
+pub(crate) fn truncate_line(line: &str) -> String {
+    line.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for CommandExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.status.code() {
             Some(code) => write!(f, "exit code {code}")?,
@@ -59,40 +59,43 @@ impl fmt::Display for Ended {
         }
         let mut lines = self.lines.iter().enumerate();
         lines.try_for_each(|(at, line)| {
-            write!(f, "{} {}", if at == 0 { ":" } else { " |" }, shortened(line))
+            write!(f, "{} {}", if at == 0 { ":" } else { " |" }, truncate_line(line))
         })
     }
 }
 
 /// Runs a command to its end. Dropping the future kills it.
-pub async fn run(command: Command) -> std::io::Result<Ended> {
+pub async fn run(command: Command) -> std::io::Result<CommandExit> {
     run_with(command, None).await
 }
 
 /// Runs a command like [`run`], and writes the first lines of its output to the daemon's log, without the `secrets`.
-pub async fn run_logged(command: Command, secrets: &Secrets) -> std::io::Result<Ended> {
+pub async fn run_logged(
+    command: Command,
+    secrets: &SecretRedactor,
+) -> std::io::Result<CommandExit> {
     run_with(command, Some(secrets)).await
 }
 
 async fn run_with(
     mut command: Command,
-    logged_without: Option<&Secrets>,
-) -> std::io::Result<Ended> {
+    log_redactor: Option<&SecretRedactor>,
+) -> std::io::Result<CommandExit> {
     command.process_group(0).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let group = KillGroupOnDrop::of(&child);
+    let group = KillGroupOnDrop::new(&child);
     let output =
-        tokio::spawn(last_lines_of(child.stdout.take(), logged_without.cloned()).in_current_span());
+        tokio::spawn(read_last_lines(child.stdout.take(), log_redactor.cloned()).in_current_span());
     let errors =
-        tokio::spawn(last_lines_of(child.stderr.take(), logged_without.cloned()).in_current_span());
+        tokio::spawn(read_last_lines(child.stderr.take(), log_redactor.cloned()).in_current_span());
     let status = child.wait().await?;
-    let (errors, output) = (lines(errors).await, lines(output).await);
+    let (errors, output) = (collect_lines(errors).await, collect_lines(output).await);
     drop(group);
-    Ok(Ended { status, lines: errors.or(output).unwrap_or_default() })
+    Ok(CommandExit { status, lines: errors.or(output).unwrap_or_default() })
 }
 
-async fn lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<String>> {
+async fn collect_lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<String>> {
     let abort = reader.abort_handle();
     let lines = timeout(OUTPUT_GRACE, reader).await;
     abort.abort();
@@ -100,19 +103,19 @@ async fn lines(reader: JoinHandle<Option<Vec<String>>>) -> Option<Vec<String>> {
 }
 
 /// Returns the last lines that are not empty, if there is any. Reads everything, so that a command with much output does not hang.
-async fn last_lines_of(
+async fn read_last_lines(
     reader: Option<impl AsyncRead + Unpin>,
-    logged_without: Option<Secrets>,
+    log_redactor: Option<SecretRedactor>,
 ) -> Option<Vec<String>> {
-    let (mut lines_to_log, mut last) = (LOGGED_MAX, Vec::new());
+    let (mut lines_to_log, mut last) = (LOGGED_LINES_MAX, Vec::new());
     let mut finish = |line: &[u8]| {
-        let Some(output) = text(line) else { return };
-        if let Some(secrets) = logged_without.as_ref().filter(|_| lines_to_log > 0) {
+        let Some(output) = non_empty_line(line) else { return };
+        if let Some(secrets) = log_redactor.as_ref().filter(|_| lines_to_log > 0) {
             lines_to_log -= 1;
-            tracing::info!(output = shortened(&secrets.hide(&output)));
+            tracing::info!(output = truncate_line(&secrets.redact(&output)));
         }
         last.push(output);
-        last.drain(..last.len().saturating_sub(LINES));
+        last.drain(..last.len().saturating_sub(QUOTED_LINES));
     };
     let mut reader = reader?;
     let mut current = Vec::new();
@@ -131,7 +134,7 @@ async fn last_lines_of(
     (!last.is_empty()).then_some(last)
 }
 
-fn text(line: &[u8]) -> Option<String> {
+fn non_empty_line(line: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(line).trim().to_owned();
     (!line.is_empty()).then_some(line)
 }
@@ -140,7 +143,7 @@ fn text(line: &[u8]) -> Option<String> {
 struct KillGroupOnDrop(Option<Pid>);
 
 impl KillGroupOnDrop {
-    fn of(child: &Child) -> Self {
+    fn new(child: &Child) -> Self {
         Self(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
     }
 }

@@ -91,7 +91,7 @@ impl Launcher {
     }
 
     /// Returns the lines that a unit takes over. Tasks and new workers get those of the service.
-    pub(crate) fn carried_lines(&self, unit: &UnitConfig) -> Result<String, String> {
+    pub(crate) fn inherited_lines(&self, unit: &UnitConfig) -> Result<String, String> {
         let Some(Conversion { service, workers, .. }) = self.conversion()? else {
             return Ok(String::new());
         };
@@ -108,8 +108,9 @@ impl Launcher {
 /// # Errors
 /// A file cannot be deleted.
 pub fn forget_start(dir: &Path) -> std::io::Result<()> {
-    crate::adopted::OwnFiles::remove(dir)?;
-    let files = [crate::settings::SETTINGS_FILE, crate::supervisor::unit::workers::RECORD]
-        .map(|name| dir.join(name));
+    crate::adopted::AdoptionRecord::remove(dir)?;
+    let files =
+        [crate::settings_hashes::SETTINGS_FILE, crate::supervisor::unit::workers::WORKERS_RECORD]
+            .map(|name| dir.join(name));
     files.iter().filter(|file| file.exists()).try_for_each(std::fs::remove_file)
 }

@@ -36,8 +36,8 @@ const HEADER_BYTES: usize = 16;
 const REQUEST_BYTES: usize = HEADER_BYTES + 56;
 
 /// Offsets of the port and the address of both ends in `struct inet_diag_msg`.
-const LOCAL_END: (usize, usize) = (4, 8);
-const PEER_END: (usize, usize) = (6, 24);
+const LOCAL_OFFSETS: (usize, usize) = (4, 8);
+const PEER_OFFSETS: (usize, usize) = (6, 24);
 
 /// Type of the attribute that holds `struct tcp_info`. The kernel appends it to the `struct inet_diag_msg` of
 /// each socket if the bit of this type is set in `idiag_ext`.
@@ -51,13 +51,13 @@ const BYTES_ACKED: usize = 120;
 const BYTES_RECEIVED: usize = 128;
 
 /// Buffer for one answer in bytes. The kernel uses no more than 32 KiB.
-const ANSWER_BYTES: usize = 32 * 1024;
+const RESPONSE_BYTES: usize = 32 * 1024;
 
 /// Answers to one request that are read: enough for some million connections.
-const ANSWERS_MAX: usize = 10_000;
+const RESPONSES_MAX: usize = 10_000;
 
 /// Timeout for one answer of the kernel, which needs microseconds.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the clients of the established connections to a service that listens on `listening`. An unspecified
 /// address (`0.0.0.0`, `::`) stands for each address of the host, IPv4 and IPv6 alike.
@@ -76,19 +76,19 @@ pub fn established(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
 ///
 /// # Errors
 /// As [`established`].
-pub fn unanswered(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
-    by_netlink(listening, waits_for_answer).or_else(|_| by_proc(listening))
+pub fn awaiting_response(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+    by_netlink(listening, is_awaiting_response).or_else(|_| by_proc(listening))
 }
 
 /// Returns whether the client sent last on the connection of a `struct inet_diag_msg` and its attributes.
-fn waits_for_answer(message: &[u8]) -> bool {
+fn is_awaiting_response(message: &[u8]) -> bool {
     let Some(info) = tcp_info(message) else { return true };
     let milliseconds = |at: usize| Some(u32::from_ne_bytes(*info.get(at..)?.first_chunk()?));
     let bytes = |at: usize| Some(u64::from_ne_bytes(*info.get(at..)?.first_chunk()?));
-    let spoke_last = milliseconds(LAST_DATA_RECEIVED) < milliseconds(LAST_DATA_SENT);
+    let client_sent_last = milliseconds(LAST_DATA_RECEIVED) < milliseconds(LAST_DATA_SENT);
     // These times are too coarse for a first request that comes together with the connection.
     let first = bytes(BYTES_RECEIVED) > Some(0) && bytes(BYTES_ACKED) == Some(0);
-    spoke_last || first
+    client_sent_last || first
 }
 
 fn tcp_info(message: &[u8]) -> Option<&[u8]> {
@@ -103,26 +103,26 @@ fn tcp_info(message: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn by_netlink(listening: SocketAddr, counts: fn(&[u8]) -> bool) -> io::Result<Vec<SocketAddr>> {
-    Ok([dump(AF_INET, listening, counts)?, dump(AF_INET6, listening, counts)?].concat())
+fn by_netlink(listening: SocketAddr, filter: fn(&[u8]) -> bool) -> io::Result<Vec<SocketAddr>> {
+    Ok([dump(AF_INET, listening, filter)?, dump(AF_INET6, listening, filter)?].concat())
 }
 
 fn dump(
     family: u8,
     listening: SocketAddr,
-    counts: fn(&[u8]) -> bool,
+    filter: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<SocketAddr>> {
     let socket = kernel::open_diagnostics()?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
     send(&socket, &request(family, listening.port()), SendFlags::empty())?;
-    let mut buffer = vec![0; ANSWER_BYTES];
+    let mut buffer = vec![0; RESPONSE_BYTES];
     let mut peers = Vec::new();
-    for _ in 0..ANSWERS_MAX {
+    for _ in 0..RESPONSES_MAX {
         let (size, _) = recv(&socket, buffer.as_mut_slice(), RecvFlags::empty())?;
-        let answer = buffer.get(..size).unwrap_or_default();
-        match read_answer(answer, family, listening, counts)? {
-            Answer::More(found) => peers.extend(found),
-            Answer::Done(found) => return Ok([peers, found].concat()),
+        let response = buffer.get(..size).unwrap_or_default();
+        match parse_response(response, family, listening, filter)? {
+            DumpResponse::More(found) => peers.extend(found),
+            DumpResponse::Done(found) => return Ok([peers, found].concat()),
         }
     }
     Err(io::Error::other("the kernel's answer has no end"))
@@ -144,31 +144,34 @@ fn request(family: u8, port: u16) -> [u8; REQUEST_BYTES] {
     bytes
 }
 
-enum Answer {
+enum DumpResponse {
     More(Vec<SocketAddr>),
     Done(Vec<SocketAddr>),
 }
 
-fn read_answer(
+fn parse_response(
     mut bytes: &[u8],
     family: u8,
     listening: SocketAddr,
-    counts: fn(&[u8]) -> bool,
-) -> io::Result<Answer> {
+    filter: fn(&[u8]) -> bool,
+) -> io::Result<DumpResponse> {
     let mut peers = Vec::new();
     while let Some((kind, body, rest)) = next_message(bytes) {
         match kind {
             SOCK_DIAG_BY_FAMILY => {
-                let ours = end_of(body, family, LOCAL_END).is_some_and(|it| belongs(it, listening));
-                peers.extend(end_of(body, family, PEER_END).filter(|_| ours && counts(body)));
+                let ours = parse_endpoint(body, family, LOCAL_OFFSETS)
+                    .is_some_and(|it| is_accepted_by(it, listening));
+                peers.extend(
+                    parse_endpoint(body, family, PEER_OFFSETS).filter(|_| ours && filter(body)),
+                );
             }
-            NLMSG_DONE => return Ok(Answer::Done(peers)),
+            NLMSG_DONE => return Ok(DumpResponse::Done(peers)),
             NLMSG_ERROR => return Err(io::Error::other("sock_diag is refused")),
             _ => {}
         }
         bytes = rest;
     }
-    Ok(Answer::More(peers))
+    Ok(DumpResponse::More(peers))
 }
 
 /// Splits off the first message: its type, its body, and the rest after padding to 4 bytes.
@@ -181,7 +184,7 @@ fn next_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
 }
 
 /// Reads one end of a connection in a `struct inet_diag_msg`, by the offsets of its port and its address.
-fn end_of(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<SocketAddr> {
+fn parse_endpoint(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<SocketAddr> {
     let port = u16::from_be_bytes(*body.get(port..)?.first_chunk()?);
     let address = body.get(address..)?;
     let ip = if family == AF_INET {
@@ -193,10 +196,10 @@ fn end_of(body: &[u8], family: u8, (port, address): (usize, usize)) -> Option<So
 }
 
 /// Returns whether a socket with the local address `source` was accepted by this listening socket.
-fn belongs(source: SocketAddr, listening: SocketAddr) -> bool {
-    let wanted = listening.ip().to_canonical();
+fn is_accepted_by(source: SocketAddr, listening: SocketAddr) -> bool {
+    let listen_ip = listening.ip().to_canonical();
     let any = listening.ip().is_unspecified();
-    source.port() == listening.port() && (any || source.ip().to_canonical() == wanted)
+    source.port() == listening.port() && (any || source.ip().to_canonical() == listen_ip)
 }
 
 /// Returns the clients of the established connections to a port in the network of `process`, such as that of a container.
@@ -213,7 +216,7 @@ fn by_proc(listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
 
 fn in_table(process: u32, listening: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     let all = tcp_table::connections(process)?.into_iter();
-    Ok(all.filter(|it| belongs(it.local, listening)).map(|it| it.peer).collect())
+    Ok(all.filter(|it| is_accepted_by(it.local, listening)).map(|it| it.peer).collect())
 }
 
 #[cfg(test)]
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_waits_for_an_answer_from_each_request_until_it_is_answered() {
+    fn connection_awaits_response_from_request_until_reply() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).unwrap();
@@ -269,9 +272,9 @@ mod tests {
             from.write_all(b"x").unwrap();
             to.read_exact(&mut [0]).unwrap();
             std::thread::sleep(Duration::from_millis(30));
-            by_netlink(address, waits_for_answer).unwrap().len()
+            by_netlink(address, is_awaiting_response).unwrap().len()
         };
-        assert_eq!(by_netlink(address, waits_for_answer).unwrap().len(), 0);
+        assert_eq!(by_netlink(address, is_awaiting_response).unwrap().len(), 0);
         for _ in 0..2 {
             assert_eq!(speak(&mut client, &mut server), 1);
             assert_eq!(speak(&mut server, &mut client), 0);

@@ -1,6 +1,6 @@
 //! Environment of a service, in which a person can run commands.
 
-use super::container::User;
+use super::container::VolumeUser;
 use super::launch::{Launch, Launcher, state_dir};
 use super::supervisor::blocking;
 use super::systemd::environment::RUN_PREFIX;
@@ -12,7 +12,7 @@ pub use baton_api::environment::ServiceEnvironment;
 
 /// Name of the file with the environment variables of such a command. The one of the service may have other variables
 /// already, for its next start.
-pub(super) const RUN_VARIABLES: &str = "run-variables";
+pub(super) const RUN_VARIABLES_FILE: &str = "run-variables";
 
 /// Finds out the environment of the service that `launcher` starts.
 pub async fn environment(
@@ -27,12 +27,12 @@ pub async fn environment(
             let name = format!("{RUN_PREFIX}{}.service", baton_host::clock::wall_ms());
             if let Some(launch @ Launch { container: Some(service), .. }) = &launch {
                 launch.load_image().await?;
-                let waiting = launcher.provide_volumes(launch, User::Beside).await?;
+                let waiting = launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
                 return unit.container_environment(
                     &name,
                     launch,
-                    &service.without(&waiting),
-                    RUN_VARIABLES,
+                    &service.without_volumes(&waiting),
+                    RUN_VARIABLES_FILE,
                 );
             }
             if let Some(launch) =
@@ -40,18 +40,23 @@ pub async fn environment(
             {
                 // The paths that the mesh has added since the last start do not exist yet.
                 let (launcher, kept) = (launcher.clone(), launcher.config.unit.persist.clone());
-                blocking(move || match kept.iter().all(|it| launcher.directory().has(it)) {
-                    true => Ok(()),
-                    false => launcher.admit(&launch).and_then(|()| launcher.provide(&launch)),
+                blocking(move || {
+                    match kept.iter().all(|it| launcher.directory().has_persisted(it)) {
+                        true => Ok(()),
+                        false => launcher
+                            .validate_and_claim(&launch)
+                            .and_then(|()| launcher.provision(&launch)),
+                    }
                 })
                 .await?;
             }
-            let settings = unit.settings_of(&name, launch.as_ref(), RUN_VARIABLES).await?;
-            Ok(ServiceEnvironment::Systemd { unit: name, settings: lines(&settings) })
+            let settings =
+                unit.service_settings_lines(&name, launch.as_ref(), RUN_VARIABLES_FILE).await?;
+            Ok(ServiceEnvironment::Systemd { unit: name, settings: setting_lines(&settings) })
         }
         TaskRunner::Shim(_, run_dir) => {
             let launch = launch.ok_or("no release is installed on this server yet")?;
-            let secrets = launcher.group_variables(&launch.given).collect_map();
+            let secrets = launcher.group_variables(&launch.revision).collect_map();
             let variables = launch
                 .spec
                 .run
@@ -59,7 +64,7 @@ pub async fn environment(
                 .clone()
                 .into_iter()
                 .filter(|(name, _)| !secrets.contains_key(name));
-            let file = state_dir(&run_dir, &launcher.instance()).join(RUN_VARIABLES);
+            let file = state_dir(&run_dir, &launcher.instance()).join(RUN_VARIABLES_FILE);
             let secrets_file = (!secrets.is_empty()).then_some(file);
             if let Some(file) = &secrets_file {
                 let text = serde_json::to_string(&secrets).map_err(|it| it.to_string())?;
@@ -76,7 +81,7 @@ pub async fn environment(
 }
 
 /// Returns the settings in `text`, each in one line. `%%` stands for `%` only in unit files.
-pub fn lines(text: &str) -> Vec<String> {
+pub fn setting_lines(text: &str) -> Vec<String> {
     text.replace("%%", "%")
         .lines()
         .filter(|line| !line.starts_with('['))

@@ -9,10 +9,10 @@ use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::user;
 
 /// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
-pub(crate) const HOMES: &str = "/var/lib/baton-home";
+pub(crate) const HOMES_DIR: &str = "/var/lib/baton-home";
 
 /// Paths in a home that tools fill again by themselves, or that belong to a login.
-const NO_DATA: [&str; 31] = [
+const IGNORED_PATHS: [&str; 31] = [
     ".bash_logout",
     ".bash_profile",
     ".bashrc",
@@ -53,23 +53,23 @@ const CACHES: [&str; 5] = [".cache", "cache", "caches", "__pycache__", "node_mod
 const ENTRIES_MAX: usize = 10_000;
 
 /// Entries with data that are named. For more, the home itself is.
-const NAMED_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// Returns the home of a group's service on a server whose `node.toml` names no user.
-pub fn usual(group: &GroupName) -> PathBuf {
-    Path::new(HOMES).join(user::of_group(group.as_str()))
+pub fn default_path(group: &GroupName) -> PathBuf {
+    Path::new(HOMES_DIR).join(user::service_user(group.as_str()))
 }
 
 /// Returns whether a path lies in a home that baton has made. Only services write there, and no person who logs in.
 pub fn is_managed(path: &Path) -> bool {
-    path.starts_with(HOMES)
+    path.starts_with(HOMES_DIR)
 }
 
 /// Returns the entries of a service's home that hold data. Blocks.
-pub(crate) fn data(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
+pub(crate) fn data_paths(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
     let user = match &config.unit.origin {
         UnitOrigin::Generated { user: None } => {
-            return data_in(&usual(group), &config.unit.directory);
+            return data_in(&default_path(group), &config.unit.directory);
         }
         UnitOrigin::Generated { user: Some(user) } => user.clone(),
         UnitOrigin::Adopted => {
@@ -86,7 +86,7 @@ pub(crate) fn data(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
         return Vec::new();
     }
     data_in(
-        &user::own_home(&user).unwrap_or_else(|| Path::new(HOMES).join(user)),
+        &user::owned_home(&user).unwrap_or_else(|| Path::new(HOMES_DIR).join(user)),
         &config.unit.directory,
     )
 }
@@ -99,7 +99,7 @@ fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         CACHES.contains(&name.as_str())
             || (name.starts_with('.') && name.ends_with("_history"))
-            || NO_DATA.iter().any(|known| path.strip_prefix(home) == Ok(Path::new(known)))
+            || IGNORED_PATHS.iter().any(|known| path.strip_prefix(home) == Ok(Path::new(known)))
             || path.starts_with(served)
             || path == views
     };
@@ -114,25 +114,25 @@ fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
     };
     let mut seen = 0;
     let mut holds_data = |top: &PathBuf| {
-        let mut left = vec![top.clone()];
-        while let Some(path) = left.pop() {
-            let Some(found) = path.symlink_metadata().ok().filter(|_| !is_ignored(&path)) else {
+        let mut pending = vec![top.clone()];
+        while let Some(path) = pending.pop() {
+            let Some(metadata) = path.symlink_metadata().ok().filter(|_| !is_ignored(&path)) else {
                 continue;
             };
             seen += 1;
-            if seen > ENTRIES_MAX || (found.is_file() && found.len() > 0) {
+            if seen > ENTRIES_MAX || (metadata.is_file() && metadata.len() > 0) {
                 return true;
             }
-            if found.is_dir() && !path.join("CACHEDIR.TAG").exists() {
-                left.extend(entries(&path));
+            if metadata.is_dir() && !path.join("CACHEDIR.TAG").exists() {
+                pending.extend(entries(&path));
             }
         }
         false
     };
     let mut data =
-        Vec::from_iter(entries(home).filter(|entry| holds_data(entry)).take(NAMED_MAX + 1));
+        Vec::from_iter(entries(home).filter(|entry| holds_data(entry)).take(LISTED_MAX + 1));
     data.sort();
-    if data.len() > NAMED_MAX { vec![home.to_owned()] } else { data }
+    if data.len() > LISTED_MAX { vec![home.to_owned()] } else { data }
 }
 
 #[cfg(test)]
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caches_links_and_the_release_are_no_data() {
+    fn caches_symlinks_and_releases_do_not_count_as_data() {
         let home = tempfile::tempdir().unwrap();
         let write = |path: &str| {
             std::fs::create_dir_all(home.path().join(path).parent().unwrap()).unwrap();

@@ -10,9 +10,9 @@ use tracing::Instrument as _;
 
 use super::command;
 use super::launch::{Audience, Launch, Launcher};
-use super::secrets::Secrets;
+use super::secrets::SecretRedactor;
 use baton_host::config::{Hook, HooksConfig};
-use baton_host::program;
+use baton_host::executable;
 
 /// Hooks of one service.
 pub(crate) struct Hooks {
@@ -20,15 +20,15 @@ pub(crate) struct Hooks {
     node: NodeName,
     group: GroupName,
     port: Option<String>,
-    secrets: Secrets,
-    turn: Arc<Mutex<()>>,
+    secrets: SecretRedactor,
+    run_lock: Arc<Mutex<()>>,
 }
 
 impl Hooks {
     pub(crate) fn new(launcher: &Launcher, node: NodeName) -> Self {
         let (config, group) = (launcher.config.hooks.clone(), launcher.group.clone());
         let (port, secrets) = (launcher.port(Audience::Users), launcher.secrets.clone());
-        Self { config, node, group, port, secrets, turn: Arc::default() }
+        Self { config, node, group, port, secrets, run_lock: Arc::default() }
     }
 
     /// Runs a hook for the release that runs, or is about to. A hook without a command succeeds.
@@ -38,17 +38,17 @@ impl Hooks {
         launch: Option<&Launch>,
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (command, limit) = (self.command(hook, launch), self.config.timeout);
-        let (turn, secrets) = (Arc::clone(&self.turn), self.secrets.clone());
+        let (run_lock, secrets) = (Arc::clone(&self.run_lock), self.secrets.clone());
         let run = async move {
             let Some(command) = command else { return Ok(()) };
-            let _turn = turn.lock().await;
+            let _guard = run_lock.lock().await;
             let program = command.as_std().get_program().display().to_string();
             let error = match timeout(limit, command::run_logged(command, &secrets)).await {
-                Ok(Ok(ended)) if ended.status.success() => {
+                Ok(Ok(exit)) if exit.status.success() => {
                     tracing::info!("succeeded");
                     return Ok(());
                 }
-                Ok(Ok(ended)) => ended.without(&secrets),
+                Ok(Ok(exit)) => exit.describe_redacted(&secrets),
                 Ok(Err(error)) => format!("{program}: {error}"),
                 Err(_) => format!("killed after {limit:?}"),
             };
@@ -65,7 +65,7 @@ impl Hooks {
             .args(arguments)
             .current_dir("/")
             .env_clear()
-            .envs(program::environment())
+            .envs(executable::environment())
             .envs(self.port.as_ref().map(|port| ("BATON_PORT", port)))
             .env("BATON_HOOK", hook.to_string())
             .env("BATON_NODE", self.node.as_str())

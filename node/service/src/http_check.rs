@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_service_that_is_up_is_answered_for_with_200() {
+    fn status_is_200_only_when_service_is_up() {
         let status = |state| response(state).lines().next().unwrap().to_owned();
         assert_eq!(status(Some(&AgentState::Up { weight_percent: 100 })), "HTTP/1.1 200 OK");
         assert_eq!(status(Some(&AgentState::Drain)), "HTTP/1.1 503 draining");

@@ -20,12 +20,12 @@ pub enum ServiceKind {
     /// Unit that a person has written, and whose files baton replaces.
     Adopted,
     /// Files that a web server reads. Only their workers and tasks run, under this program.
-    Files(Init),
+    Files(InitSystem),
 }
 
 /// Program that has started the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Init {
+pub enum InitSystem {
     /// systemd, which then runs all services.
     Systemd,
     /// Any other one.
@@ -34,29 +34,29 @@ pub enum Init {
 
 /// Way in which a service gets its release and starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StartMethod {
     /// The daemon asks the service's shim.
     Shim,
     /// baton writes the whole unit from `baton.toml`, also for each worker, and makes the user and the directories.
-    WrittenUnit,
+    GeneratedUnit,
     /// baton adds a drop-in that mounts the release. The unit, its workers, its user and its directories are those of the server.
     DropIn,
 }
 
 /// Source of the signal and the time limit with which a service stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopSettingsSource {
     /// `[run]` of the release that is stopped.
-    AsRelease,
+    Release,
     /// The unit's own settings.
-    AsUnit,
+    Unit,
 }
 
 /// Way to see which release a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum ReleaseDetection {
     /// The shim has a record of its child.
-    Record,
+    ShimRecord,
     /// The release is mounted at the service's directory, unless the process has the files from before its adoption.
     Mount,
     /// The release is mounted, or the process is the client of an engine, and its arguments name the image.
@@ -65,11 +65,11 @@ pub enum Sight {
 
 impl ServiceKind {
     /// Returns the kind of a group's service; `None` if its settings work only under systemd.
-    pub fn of(config: &GroupConfig, init: Init) -> Option<Self> {
+    pub fn from_config(config: &GroupConfig, init: InitSystem) -> Option<Self> {
         match init {
-            Init::Other if config.needs_systemd() => None,
-            Init::Other if !config.unit.is_adopted() => Some(Self::Shim),
-            Init::Other | Init::Systemd => Some(Self::under_systemd(config)),
+            InitSystem::Other if config.needs_systemd() => None,
+            InitSystem::Other if !config.unit.is_adopted() => Some(Self::Shim),
+            InitSystem::Other | InitSystem::Systemd => Some(Self::under_systemd(config)),
         }
     }
 
@@ -83,11 +83,11 @@ impl ServiceKind {
     }
 
     /// Returns the kind of a release in a group of this kind.
-    pub fn with(self, release: &ServiceSpec) -> Self {
+    pub fn for_release(self, release: &ServiceSpec) -> Self {
         match self {
             _ if !release.is_files => self,
-            Self::Shim => Self::Files(Init::Other),
-            Self::Process | Self::Container | Self::Adopted => Self::Files(Init::Systemd),
+            Self::Shim => Self::Files(InitSystem::Other),
+            Self::Process | Self::Container | Self::Adopted => Self::Files(InitSystem::Systemd),
             Self::Files(_) => self,
         }
     }
@@ -101,36 +101,40 @@ impl ServiceKind {
     }
 
     /// Returns how the service starts.
-    pub fn start(self) -> Start {
+    pub fn start_method(self) -> StartMethod {
         match self {
-            Self::Shim | Self::Files(Init::Other) => Start::Shim,
-            Self::Process | Self::Container | Self::Files(Init::Systemd) => Start::WrittenUnit,
-            Self::Adopted => Start::DropIn,
+            Self::Shim | Self::Files(InitSystem::Other) => StartMethod::Shim,
+            Self::Process | Self::Container | Self::Files(InitSystem::Systemd) => {
+                StartMethod::GeneratedUnit
+            }
+            Self::Adopted => StartMethod::DropIn,
         }
     }
 
     /// Returns how the service stops.
-    pub fn stop(self) -> Stop {
+    pub fn stop_settings_source(self) -> StopSettingsSource {
         match self {
-            Self::Shim | Self::Process | Self::Container | Self::Files(_) => Stop::AsRelease,
-            Self::Adopted => Stop::AsUnit,
+            Self::Shim | Self::Process | Self::Container | Self::Files(_) => {
+                StopSettingsSource::Release
+            }
+            Self::Adopted => StopSettingsSource::Unit,
         }
     }
 
     /// Returns how the release of a process is seen.
-    pub fn sight(self) -> Sight {
+    pub fn release_detection(self) -> ReleaseDetection {
         match self {
-            Self::Shim | Self::Files(Init::Other) => Sight::Record,
+            Self::Shim | Self::Files(InitSystem::Other) => ReleaseDetection::ShimRecord,
             // The container of an earlier configuration may still run.
-            Self::Process | Self::Container => Sight::MountOrImage,
-            Self::Adopted | Self::Files(Init::Systemd) => Sight::Mount,
+            Self::Process | Self::Container => ReleaseDetection::MountOrImage,
+            Self::Adopted | Self::Files(InitSystem::Systemd) => ReleaseDetection::Mount,
         }
     }
 }
 
-impl Init {
+impl InitSystem {
     /// Returns the program that has started this process.
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         if super::systemd::runs_this_process() { Self::Systemd } else { Self::Other }
     }
 }

@@ -16,12 +16,12 @@ use baton_spec::service::{Readiness, ReadinessProbe, ServiceSpec, fill};
 
 use super::container::Container;
 use super::container::volumes::{self, Volumes};
-use super::directory::{Draft, Notes};
-use super::kind::{ServiceKind, Start};
-use super::offer::SharedOffer;
-use super::preparation::Sharing;
-use super::secrets::Secrets;
-use super::worker_limits::SharedLimits;
+use super::directory::{DeployNotes, ViewDraft};
+use super::kind::{ServiceKind, StartMethod};
+use super::mesh_settings::SharedMeshSettings;
+use super::provisioning::PathOverlaps;
+use super::secrets::SecretRedactor;
+use super::worker_limits::SharedWorkerLimits;
 use super::{runtime, systemd};
 use baton_files::image::{self, ImageName};
 use baton_host::config::{GroupConfig, SecondSlot};
@@ -35,12 +35,12 @@ pub struct Launcher {
     pub(crate) kind: ServiceKind,
     pub(crate) config: GroupConfig,
     pub(crate) store: Arc<Store>,
-    pub(crate) secrets: Secrets,
-    pub(crate) sharing: Sharing,
-    pub(crate) notes: Notes,
-    pub(crate) draft: Draft,
-    pub(crate) offer: SharedOffer,
-    pub(crate) limits: SharedLimits,
+    pub(crate) secrets: SecretRedactor,
+    pub(crate) sharing: PathOverlaps,
+    pub(crate) notes: DeployNotes,
+    pub(crate) draft: ViewDraft,
+    pub(crate) mesh_settings: SharedMeshSettings,
+    pub(crate) limits: SharedWorkerLimits,
 }
 
 /// Clients that may reach an instance.
@@ -75,12 +75,12 @@ pub struct Launch {
     /// Container of the service, if the release is an image.
     pub(crate) container: Option<Container>,
     /// Settings of the group. `spec` has them already.
-    pub(crate) given: Arc<DecryptedRevision>,
+    pub(crate) revision: Arc<DecryptedRevision>,
 }
 
 impl Launch {
     /// Returns the container if it has a network of its own.
-    pub(crate) fn isolated(&self) -> Option<&Container> {
+    pub(crate) fn isolated_container(&self) -> Option<&Container> {
         self.container.as_ref().filter(|container| !container.config.has_host_network())
     }
 
@@ -93,14 +93,14 @@ impl Launch {
 
 /// Reason why a command of a release runs beside the service.
 #[derive(Clone, Debug)]
-pub enum Occasion {
+pub enum TaskTrigger {
     /// Task, under its permit.
     Task(PermitId, TaskName),
     /// Run of a scheduled job.
     Job(RunId),
 }
 
-impl fmt::Display for Occasion {
+impl fmt::Display for TaskTrigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Task(_, name) => write!(f, "task {name}"),
@@ -111,7 +111,7 @@ impl fmt::Display for Occasion {
 
 /// Instructions for running a task, or a job once.
 pub struct TaskLaunch {
-    pub(crate) occasion: Occasion,
+    pub(crate) trigger: TaskTrigger,
     pub(crate) launch: Launch,
     pub(crate) command: Vec<String>,
     pub(crate) timeout: Duration,
@@ -123,8 +123,8 @@ impl Launcher {
     }
 
     /// Returns the name under which balancers ask for this instance.
-    pub(crate) fn balanced_as(&self) -> InstanceName {
-        self.socket().map_or(self.slot, |_| Slot::First).with_name(&self.group)
+    pub(crate) fn balancer_name(&self) -> InstanceName {
+        self.shared_socket().map_or(self.slot, |_| Slot::First).with_name(&self.group)
     }
 
     /// Returns the name of the link to the release that this slot runs.
@@ -133,14 +133,14 @@ impl Launcher {
     }
 
     /// Returns the settings of the slots, if their instances share a socket.
-    pub(crate) fn socket(&self) -> Option<SecondSlot> {
+    pub(crate) fn shared_socket(&self) -> Option<SecondSlot> {
         self.config.second.filter(|second| second.shares_socket)
     }
 
     /// Returns the value of the variable `port`.
     pub(crate) fn port(&self, audience: Audience) -> Option<String> {
         let slot =
-            if audience == Audience::Probes { Slot::Second } else { self.balanced_as().slot };
+            if audience == Audience::Probes { Slot::Second } else { self.balancer_name().slot };
         let port = self.config.second.map(|second| slot.pick(second.ports).to_string());
         port.or_else(|| self.config.vars.get("port").cloned())
     }
@@ -148,25 +148,24 @@ impl Launcher {
     /// Returns how a task is run on this node.
     pub(crate) fn load_task(
         &self,
-        occasion: Occasion,
+        trigger: TaskTrigger,
         release: ReleaseId,
     ) -> Result<TaskLaunch, String> {
         let launch = self.load(release)?;
         self.check_variables(&launch)?;
         let ServiceSpec { tasks, jobs, .. } = &launch.spec;
-        let found = match &occasion {
-            Occasion::Task(_, name) => tasks
+        let found = match &trigger {
+            TaskTrigger::Task(_, name) => tasks
                 .iter()
                 .find(|it| it.title.name == *name)
                 .map(|it| (it.command.clone(), it.timeout)),
-            Occasion::Job(run) => {
+            TaskTrigger::Job(run) => {
                 let job = jobs.iter().find(|it| it.title.name == run.job);
                 job.map(|it| (it.command.clone(), it.title.timeout))
             }
         };
-        let (command, timeout) =
-            found.ok_or_else(|| format!("its baton.toml has no {occasion}"))?;
-        Ok(TaskLaunch { occasion, launch, command, timeout })
+        let (command, timeout) = found.ok_or_else(|| format!("its baton.toml has no {trigger}"))?;
+        Ok(TaskLaunch { trigger, launch, command, timeout })
     }
 
     /// Refuses a release whose probe is the same for both slots. The old instance would answer it for the new one.
@@ -174,19 +173,21 @@ impl Launcher {
         let first = Self { slot: Slot::First, ..self.clone() };
         let ready = |audience| first.load_for(release, audience).map(|launch| launch.spec.ready);
         // A release from before the second slot names the first port itself, and a rollback can still start it there.
-        let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
-        let is_own = match ready(Audience::Users)?.probe {
+        let first_port = format!(":{}", self.port(Audience::Users).unwrap_or_default());
+        let uses_first_port = match ready(Audience::Users)?.probe {
             ReadinessProbe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
             ReadinessProbe::Http(address)
             | ReadinessProbe::Tcp(address)
-            | ReadinessProbe::Grpc(address) => address.split('/').any(|part| part.ends_with(&own)),
-            ReadinessProbe::Command(_) => self.load(release)?.isolated().is_some(),
+            | ReadinessProbe::Grpc(address) => {
+                address.split('/').any(|part| part.ends_with(&first_port))
+            }
+            ReadinessProbe::Command(_) => self.load(release)?.isolated_container().is_some(),
             ReadinessProbe::Nothing(()) => true,
         };
         // A unix socket takes the place of the address.
         let target = |it: Readiness| it.question.socket.ok_or(it.probe);
         if target(ready(Audience::Users)?) == target(ready(Audience::Probes)?)
-            && (!is_own || self.socket().is_some())
+            && (!uses_first_port || self.shared_socket().is_some())
         {
             return Err("the server has a second_port, so [ready] in baton.toml must use ${port}"
                 .to_owned());
@@ -208,8 +209,8 @@ impl Launcher {
         let manifest = self.store.manifest(release).map_err(|it| it.to_string())?;
         let spec = manifest.service();
         let spec = spec.ok_or("its baton.toml says nothing of how it is run ([run], [ready])")?;
-        let given = self.offer.of(release);
-        let mut vars = given.vars.clone();
+        let revision = self.mesh_settings.for_release(release);
+        let mut vars = revision.vars.clone();
         vars.extend(self.config.vars.clone());
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
         let completed = self
@@ -219,21 +220,25 @@ impl Launcher {
         let is_converted = self.config.converted.is_some();
         let mut spec =
             fill(completed.as_ref().unwrap_or(spec), &vars).map_err(|it| it.to_string())?;
-        self.add_variables(&mut spec, &given);
+        self.add_variables(&mut spec, &revision);
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;
-        let kind = self.kind.with(&spec);
+        let kind = self.kind.for_release(&spec);
         // The connections of a web server may be for other sites.
         let port = port.filter(|_| kind.has_process());
         let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
-        let seen = if systemd::runs_this_process() { &self.config.unit.directory } else { &tree };
+        let runtime_root =
+            if systemd::runs_this_process() { &self.config.unit.directory } else { &tree };
         if spec.has_runtime {
-            runtime::put_first(&mut spec, &tree, seen);
+            runtime::use_bundled_runtimes(&mut spec, &tree, runtime_root);
         }
         // An adopted unit keeps its own search path, and PHP gets none.
-        if !spec.run.command.is_empty() && kind.start() != Start::DropIn && !is_converted {
-            runtime::add_node_programs(&mut spec, &tree, seen);
+        if !spec.run.command.is_empty()
+            && kind.start_method() != StartMethod::DropIn
+            && !is_converted
+        {
+            runtime::add_node_bin_dir(&mut spec, &tree, runtime_root);
         }
         let header = self.store.header(release).map_err(|it| it.to_string())?;
         let header = header.header().map_err(|it| it.to_string())?;
@@ -243,12 +248,21 @@ impl Launcher {
         if let (Some(container), ReadinessProbe::Command(command)) =
             (&container, &mut spec.ready.probe)
         {
-            *command = container.exec(command);
+            *command = container.exec_command(command);
         }
         if let Some(socket) = &mut spec.ready.question.socket {
             *socket = self.config.unit.directory.join(&socket).display().to_string();
         }
-        Ok(Launch { release, version: header.version, kind, spec, listen, tree, container, given })
+        Ok(Launch {
+            release,
+            version: header.version,
+            kind,
+            spec,
+            listen,
+            tree,
+            container,
+            revision,
+        })
     }
 
     fn container(
@@ -267,17 +281,20 @@ impl Launcher {
         let inside = spec.port.map(|port| port.to_string());
         let config = self
             .port(Audience::Users)
-            .map_or_else(|| config.clone(), |port| config.at_port(&port, inside));
-        let mounted =
-            [volumes::of_server(&config), volumes::in_arguments(&spec.arguments)].concat();
-        let volumes = match self.offer.keeps_volumes() {
-            true => Volumes::of(&self.group, tree, &self.config.group_persist, &mounted)?,
+            .map_or_else(|| config.clone(), |port| config.for_port(&port, inside));
+        let mounted = [
+            volumes::configured_mount_points(&config),
+            volumes::mount_points_in_args(&spec.arguments),
+        ]
+        .concat();
+        let volumes = match self.mesh_settings.keeps_volumes() {
+            true => Volumes::for_image(&self.group, tree, &self.config.group_persist, &mounted)?,
             false => Volumes::default(),
         };
         Ok(Container {
             name: self.container_name(self.slot),
             image,
-            client: config.engine.program()?,
+            client: config.engine.executable()?,
             spec,
             config,
             volumes,
@@ -292,13 +309,13 @@ impl Launcher {
             .as_ref()
             .and_then(|it| it.name.clone())
             .filter(|_| slot == Slot::First);
-        own.unwrap_or_else(|| self.config.unit_of(slot).container_name())
+        own.unwrap_or_else(|| self.config.slot_unit(slot).container_name())
     }
 
     /// Refuses a probe by TCP where another program accepts the connections.
     pub(crate) fn check_listener(&self, launch: &Launch) -> Result<(), String> {
-        let why = match launch.spec.ready.probe {
-            ReadinessProbe::Tcp(_) if self.socket().is_some() => {
+        let reason = match launch.spec.ready.probe {
+            ReadinessProbe::Tcp(_) if self.shared_socket().is_some() => {
                 "systemd accepts every connection to a socket"
             }
             ReadinessProbe::Tcp(_)
@@ -308,6 +325,6 @@ impl Launcher {
             }
             _ => return Ok(()),
         };
-        Err(format!("{why}, so [ready] in baton.toml needs http or command"))
+        Err(format!("{reason}, so [ready] in baton.toml needs http or command"))
     }
 }

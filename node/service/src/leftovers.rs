@@ -15,45 +15,45 @@ use baton_rollout::cluster::job::RunId;
 use serde::{Deserialize, Serialize};
 
 use super::shim::SOCKET_FILE;
-use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::shim::client::{ServiceHandle, ShimCommand};
 use super::systemd::Systemd;
-use super::systemd::task::TaskState;
-use baton_files::access::Access;
+use super::systemd::task::TaskUnitState;
+use baton_files::access::FileAccess;
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
 /// Directory of the runs of jobs, beside those of the services. No group can have this name.
-pub(super) const JOBS: &str = ".jobs";
+pub(super) const JOBS_DIR: &str = ".jobs";
 
-const RECORD: &str = "run.json";
+const RECORD_FILE: &str = "run.json";
 
 /// Runs of one job that may have leftovers at once. That is enough for a job of each minute with the default timeout of an hour.
-const LEFT_MAX: usize = 64;
+const RUNS_WITH_LEFTOVERS_MAX: usize = 64;
 
 /// Seconds for which killed leftovers are listed, so that their report outlasts an election or a restart of the daemon. The history
 /// of a job covers at least ten minutes, and keeps the log from taking that report twice.
-const KILLED_LISTED_FOR: u64 = 300;
+const KILLED_RETENTION_SECS: u64 = 300;
 
 /// Seconds after its timeout from which a run counts as ended, although no daemon has seen its end.
-const UNSEEN_END_AFTER: u64 = 3 * JOB_STOP_TIMEOUT.as_secs();
+const UNOBSERVED_EXIT_DELAY_SECS: u64 = 3 * JOB_STOP_TIMEOUT.as_secs();
 
 /// Pause between two looks at the leftovers.
-pub const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Record of one run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct RunRecord {
     run: RunId,
     release: ReleaseId,
     /// Unit of the run; `None` under a shim.
     unit: Option<String>,
     timeout: Duration,
     begun_at: UnixTime,
-    state: State,
+    state: RunPhase,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum State {
+enum RunPhase {
     /// The main process runs, or is about to.
     Begun,
     /// The main process has ended, and others have not.
@@ -67,7 +67,7 @@ enum State {
 
 /// Result of a look at the processes of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum ProcessStatus {
     Running,
     Finished,
     /// A person has stopped the unit, or the machine has booted since.
@@ -76,7 +76,7 @@ enum Seen {
 
 /// Returns the directory of a run.
 pub(super) fn directory(run_dir: &Path, RunId { group, job, due }: &RunId) -> PathBuf {
-    run_dir.join(JOBS).join(group.as_str()).join(job.as_str()).join(due.0.to_string())
+    run_dir.join(JOBS_DIR).join(group.as_str()).join(job.as_str()).join(due.0.to_string())
 }
 
 /// Returns the paths in a directory; none if it does not exist.
@@ -85,51 +85,55 @@ pub(super) fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Returns whether the run in a directory still has processes, or a report to make.
-pub(super) fn is_open(dir: &Path) -> bool {
-    Record::read(dir).is_some_and(|it| matches!(it.state, State::Left | State::Killed { .. }))
+pub(super) fn is_active(dir: &Path) -> bool {
+    RunRecord::read(dir)
+        .is_some_and(|record| matches!(record.state, RunPhase::Left | RunPhase::Killed { .. }))
 }
 
 /// Returns the units that the runs beside `dir` still hold.
 pub(super) fn held_units(dir: &Path) -> Vec<String> {
-    let open = entries(dir.parent().unwrap_or(dir)).filter(|it| is_open(it));
-    open.filter_map(|it| Record::read(&it)?.unit).collect()
+    let open = entries(dir.parent().unwrap_or(dir)).filter(|it| is_active(it));
+    open.filter_map(|it| RunRecord::read(&it)?.unit).collect()
 }
 
 /// Returns the unit of the run in a directory. A run of version 0.4.0 has no record.
 pub(super) fn unit_in(dir: &Path) -> Option<String> {
-    Record::read(dir)?.unit
+    RunRecord::read(dir)?.unit
 }
 
 /// Forgets a run whose processes were stopped together with their group.
 pub(super) fn forget(dir: &Path) {
-    let _ = fs::remove_file(dir.join(RECORD));
+    let _ = fs::remove_file(dir.join(RECORD_FILE));
 }
 
 /// Records a run that is about to start in `dir`.
-pub(super) fn begin(
+pub(super) fn record_start(
     dir: &Path,
     run: &RunId,
     release: ReleaseId,
     unit: Option<&str>,
     timeout: Duration,
 ) -> Result<(), String> {
-    Access::Private.directory(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    FileAccess::Private
+        .ensure_directory(dir)
+        .map_err(|error| format!("{}: {error}", dir.display()))?;
     let (run, unit) = (run.clone(), unit.map(str::to_owned));
-    Record { run, release, unit, timeout, begun_at: clock::wall(), state: State::Begun }.write(dir)
+    RunRecord { run, release, unit, timeout, begun_at: clock::wall(), state: RunPhase::Begun }
+        .write(dir)
 }
 
-impl Record {
+impl RunRecord {
     fn read(dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(dir.join(RECORD)).ok()?).ok()
+        serde_json::from_slice(&fs::read(dir.join(RECORD_FILE)).ok()?).ok()
     }
 
     fn write(&self, dir: &Path) -> Result<(), String> {
         let text = serde_json::to_vec(self).map_err(|it| it.to_string())?;
-        write_atomically(&dir.join(RECORD), &text).map_err(|it| it.to_string())
+        write_atomically(&dir.join(RECORD_FILE), &text).map_err(|it| it.to_string())
     }
 
-    fn change(mut self, dir: &Path, state: State) {
-        if let State::Killed { reason, .. } = &state {
+    fn set_state(mut self, dir: &Path, state: RunPhase) {
+        if let RunPhase::Killed { reason, .. } = &state {
             tracing::warn!(group = %self.run.group, job = %self.run.job, "{reason}");
         }
         self.state = state;
@@ -138,118 +142,126 @@ impl Record {
         }
     }
 
-    fn is_past(&self, now: UnixTime, further_seconds: u64) -> bool {
-        now.0
-            > self.begun_at.0.saturating_add(self.timeout.as_secs()).saturating_add(further_seconds)
+    fn is_past_timeout(&self, now: UnixTime, extra_seconds: u64) -> bool {
+        now.0 > self.begun_at.0.saturating_add(self.timeout.as_secs()).saturating_add(extra_seconds)
     }
 }
 
 /// Leftovers of all jobs on this server.
 pub struct Leftovers {
     run_dir: PathBuf,
-    shim: ShimProgram,
+    shim: ShimCommand,
     systemd: Systemd,
 }
 
 impl Leftovers {
-    pub(super) fn new(run_dir: PathBuf, shim: ShimProgram) -> Self {
+    pub(super) fn new(run_dir: PathBuf, shim: ShimCommand) -> Self {
         Self { run_dir, shim, systemd: Systemd::default() }
     }
 
     /// Returns the runs of each job, the newest first.
-    fn jobs(&self) -> Vec<Vec<(PathBuf, Record)>> {
+    fn jobs(&self) -> Vec<Vec<(PathBuf, RunRecord)>> {
         let runs = |job: PathBuf| {
             let mut runs = Vec::from_iter(
-                entries(&job).filter_map(|dir| Record::read(&dir).map(|it| (dir, it))),
+                entries(&job).filter_map(|dir| RunRecord::read(&dir).map(|it| (dir, it))),
             );
             runs.sort_by_key(|(_, it)| std::cmp::Reverse(it.run.due));
             runs
         };
-        entries(&self.run_dir.join(JOBS)).flat_map(|group| entries(&group)).map(runs).collect()
+        entries(&self.run_dir.join(JOBS_DIR)).flat_map(|group| entries(&group)).map(runs).collect()
     }
 
     /// Returns the leftovers, as the node needs them.
     pub fn list(&self) -> Vec<LeftoverProcesses> {
-        let leftover = |(_, Record { run, release, state, .. })| match state {
-            State::Begun | State::Left => Some(LeftoverProcesses { run, release, killed: None }),
-            State::Killed { reason, .. } => {
+        let leftover = |(_, RunRecord { run, release, state, .. })| match state {
+            RunPhase::Begun | RunPhase::Left => {
+                Some(LeftoverProcesses { run, release, killed: None })
+            }
+            RunPhase::Killed { reason, .. } => {
                 Some(LeftoverProcesses { run, release, killed: Some(reason) })
             }
-            State::Over => None,
+            RunPhase::Over => None,
         };
         self.jobs().into_iter().flatten().filter_map(leftover).collect()
     }
 
     /// Records whether a run has left processes, now that its main process has ended.
-    pub(super) async fn note_end(&mut self, run: &RunId) {
+    pub(super) async fn record_exit(&mut self, run: &RunId) {
         let dir = directory(&self.run_dir, run);
-        if let Some(record) = Record::read(&dir).filter(|it| it.state == State::Begun) {
-            let is_left = self.look(&dir, &record).await.is_none_or(|it| it == Seen::Running);
-            record.change(&dir, if is_left { State::Left } else { State::Over });
+        if let Some(record) = RunRecord::read(&dir).filter(|it| it.state == RunPhase::Begun) {
+            let is_left =
+                self.poll(&dir, &record).await.is_none_or(|it| it == ProcessStatus::Running);
+            record.set_state(&dir, if is_left { RunPhase::Left } else { RunPhase::Over });
         }
     }
 
     /// Forgets the leftovers that have finished, and kills those whose time is up.
-    pub async fn tend(&mut self) {
+    pub async fn reap(&mut self) {
         for runs in self.jobs() {
             let mut left = 0;
             for (dir, record) in runs {
-                left += usize::from(record.state == State::Left);
-                self.tend_one(&dir, record, left > LEFT_MAX).await;
+                left += usize::from(record.state == RunPhase::Left);
+                self.reap_run(&dir, record, left > RUNS_WITH_LEFTOVERS_MAX).await;
             }
         }
     }
 
-    async fn tend_one(&mut self, dir: &Path, record: Record, is_too_many: bool) {
+    async fn reap_run(&mut self, dir: &Path, record: RunRecord, is_too_many: bool) {
         let now = clock::wall();
         match record.state {
-            State::Over => return,
-            State::Begun if record.is_past(now, UNSEEN_END_AFTER) => {
-                return self.note_end(&record.run).await;
+            RunPhase::Over => return,
+            RunPhase::Begun if record.is_past_timeout(now, UNOBSERVED_EXIT_DELAY_SECS) => {
+                return self.record_exit(&record.run).await;
             }
-            State::Begun => return,
-            State::Left | State::Killed { .. } => {}
+            RunPhase::Begun => return,
+            RunPhase::Left | RunPhase::Killed { .. } => {}
         }
-        let killed = |why: &str| State::Killed {
+        let killed = |cause: &str| RunPhase::Killed {
             at: now,
-            reason: format!("processes that the run had started in the background {why}"),
+            reason: format!("processes that the run had started in the background {cause}"),
         };
-        let next = match (&record.state, self.look(dir, &record).await) {
-            (State::Killed { .. }, Some(Seen::Running)) => return self.stop(dir, &record).await,
-            (State::Killed { at, .. }, Some(_)) if now.0.abs_diff(at.0) > KILLED_LISTED_FOR => {
-                State::Over
+        let next = match (&record.state, self.poll(dir, &record).await) {
+            (RunPhase::Killed { .. }, Some(ProcessStatus::Running)) => {
+                return self.stop(dir, &record).await;
             }
-            (State::Left, Some(Seen::Finished)) => State::Over,
-            (State::Left, Some(Seen::Stopped)) => {
+            (RunPhase::Killed { at, .. }, Some(_))
+                if now.0.abs_diff(at.0) > KILLED_RETENTION_SECS =>
+            {
+                RunPhase::Over
+            }
+            (RunPhase::Left, Some(ProcessStatus::Finished)) => RunPhase::Over,
+            (RunPhase::Left, Some(ProcessStatus::Stopped)) => {
                 killed("were stopped by a person, or the server went down")
             }
-            (State::Left, Some(Seen::Running)) if record.is_past(now, 0) => {
+            (RunPhase::Left, Some(ProcessStatus::Running)) if record.is_past_timeout(now, 0) => {
                 killed(&format!("were killed after the job's timeout of {:?}", record.timeout))
             }
-            (State::Left, Some(Seen::Running)) if is_too_many => killed(&format!(
-                "were killed, because {LEFT_MAX} later runs have left processes, too"
+            (RunPhase::Left, Some(ProcessStatus::Running)) if is_too_many => killed(&format!(
+                "were killed, because {RUNS_WITH_LEFTOVERS_MAX} later runs have left processes, too"
             )),
             _ => return,
         };
-        record.change(dir, next);
+        record.set_state(dir, next);
     }
 
     /// Returns `None` if systemd or the shim does not answer.
-    async fn look(&mut self, dir: &Path, record: &Record) -> Option<Seen> {
+    async fn poll(&mut self, dir: &Path, record: &RunRecord) -> Option<ProcessStatus> {
         let count = match &record.unit {
-            Some(unit) if self.systemd.task(unit).await.ok()? == TaskState::Unknown => {
-                return Some(Seen::Stopped);
+            Some(unit) if self.systemd.task_state(unit).await.ok()? == TaskUnitState::Unknown => {
+                return Some(ProcessStatus::Stopped);
             }
             Some(unit) => self.systemd.process_count(unit).await.ok()?,
             // A shim stays for as long as any process is left.
             None if !dir.join(SOCKET_FILE).exists() => 0,
-            None => ServiceHandle::new(dir, self.shim.for_jobs()).strays().await.ok()? as usize,
+            None => {
+                ServiceHandle::new(dir, self.shim.for_jobs()).stray_count().await.ok()? as usize
+            }
         };
-        Some(if count > 0 { Seen::Running } else { Seen::Finished })
+        Some(if count > 0 { ProcessStatus::Running } else { ProcessStatus::Finished })
     }
 
     /// After a failure, the next look finds the processes again.
-    async fn stop(&mut self, dir: &Path, record: &Record) {
+    async fn stop(&mut self, dir: &Path, record: &RunRecord) {
         match &record.unit {
             Some(unit) => _ = self.systemd.clear(unit).await,
             None => {

@@ -10,58 +10,58 @@
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * [`agent_check`], `askers`, `check_request`, `http_check`: the agent that tells balancers whether to send to it
-//! * `variables`: its files of variables; `fitness`: what this server has against a release; [`effect`]: which settings of the group reach it;
-//!   [`storage`]: whether other servers see its users' files; [`proxies`]: the balancers whose headers it may believe
+//! * `variables`: its files of variables; `fitness`: what this server has against a release; [`settings_support`]: which settings of the group reach it;
+//!   [`shared_storage`]: whether other servers see its users' files; [`trusted_proxies`]: the balancers whose headers it may believe
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
 //!   [`excerpt`]: the lines of it that name a cause
 
 pub mod adopted;
 pub mod agent_check;
-mod askers;
-pub(crate) mod attempts;
 pub mod boot;
+mod check_history;
 mod check_request;
 pub mod command;
 pub mod container;
 pub mod conversion;
-pub mod data;
 pub mod directory;
 pub mod drain;
-pub mod effect;
+pub mod env_files;
 pub mod environment;
 pub mod excerpt;
-pub mod fitness;
 pub mod home;
 pub(crate) mod hooks;
 mod http_check;
 pub mod instance;
 pub mod kind;
 pub(crate) mod launch;
-pub mod leaving;
 pub mod leftovers;
 pub mod listener;
 pub mod logs;
 pub mod memory;
-pub mod needs;
-pub mod offer;
+pub mod mesh_settings;
 pub mod output;
-mod preparation;
+pub mod preflight;
 pub mod probe;
-mod proxies;
+mod provisioning;
 pub mod removal;
+pub mod requirements;
+pub(crate) mod retry;
 mod runtime;
 pub mod secrets;
 pub mod services;
-pub mod settings;
+pub mod settings_hashes;
+pub mod settings_support;
+pub mod shared_storage;
 pub mod shim;
 pub mod shutdown;
 mod site_rules;
-mod stale;
-pub mod storage;
+mod stale_files;
 pub mod supervisor;
 pub mod systemd;
 pub mod tasks;
-pub mod variables;
+mod trusted_proxies;
+pub mod unadopt_marker;
+pub mod user_data;
 pub mod visit;
 mod worker_limits;
 mod writable;

@@ -6,7 +6,7 @@ use baton_rollout::agent::port_owner::{ForeignProcess, Listener};
 use baton_host::{processes, tcp_table};
 
 /// Programs with which container engines publish a port. The container's own process holds no socket of the server.
-const PUBLISHERS: [&str; 8] = [
+const PORT_FORWARDERS: [&str; 8] = [
     "docker-proxy",
     "dockerd",
     "conmon",
@@ -19,7 +19,7 @@ const PUBLISHERS: [&str; 8] = [
 
 /// Processes of a service.
 #[derive(Clone, Debug)]
-pub enum Family {
+pub enum ServiceProcesses {
     /// Processes in the control group of the main process, and those of the service's other units.
     Units {
         /// Main process of the service or of its container.
@@ -31,7 +31,7 @@ pub enum Family {
     Shim(u32),
 }
 
-impl Family {
+impl ServiceProcesses {
     /// Returns the ids of the processes; `None` if the main process has ended.
     fn members(&self, all: &[u32]) -> Option<Vec<u32>> {
         let all = all.iter().copied();
@@ -48,7 +48,7 @@ impl Family {
             }
             Self::Shim(main) => {
                 let shim = processes::parent(*main)?;
-                all.filter(|it| processes::ancestors(*it).any(|it| it == shim)).collect()
+                all.filter(|process| processes::ancestors(*process).any(|it| it == shim)).collect()
             }
         })
     }
@@ -58,7 +58,7 @@ impl Family {
 ///
 /// # Errors
 /// The kernel's table cannot be read, or the service has ended.
-pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
+pub fn on_port(port: u16, service: &ServiceProcesses) -> Result<Vec<Listener>, String> {
     let listening = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
     let listening = listening.into_iter().filter(|it| it.local.port() == port);
     let mut open = listening.map(|it| (it.inode, it.local)).collect_map();
@@ -66,7 +66,7 @@ pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
         return Ok(Vec::new());
     }
     let all = processes::all();
-    let members = family.members(&all).ok_or("its process has ended")?;
+    let members = service.members(&all).ok_or("its process has ended")?;
     let (mut found, mut has_hidden_member) = (Vec::new(), false);
     // The members come first, because systemd holds the socket of a service, too.
     for process in members.iter().chain(all.iter().filter(|it| !members.contains(it))).copied() {
@@ -74,7 +74,10 @@ pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
         let sockets = processes::sockets(process);
         has_hidden_member |= is_member && sockets.is_none();
         for address in sockets.iter().flatten().filter_map(|inode| open.remove(inode)) {
-            found.push(Listener { address, other: program(process).filter(|_| !is_member) });
+            found.push(Listener {
+                address,
+                other: describe_process(process).filter(|_| !is_member),
+            });
         }
         if open.is_empty() {
             break;
@@ -87,10 +90,10 @@ pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
 }
 
 /// Describes a process; `None` if it holds ports for others.
-fn program(process: u32) -> Option<ForeignProcess> {
+fn describe_process(process: u32) -> Option<ForeignProcess> {
     let Some(name) = processes::name(process) else { return Some(ForeignProcess::Hidden) };
     let holds_for_others =
-        (process == 1 && name == "systemd") || PUBLISHERS.contains(&name.as_str());
+        (process == 1 && name == "systemd") || PORT_FORWARDERS.contains(&name.as_str());
     let group = processes::control_group(process).unwrap_or_default();
     let unit = group.iter().filter_map(|it| it.to_str()).rfind(|it| it.ends_with(".service"));
     (!holds_for_others).then(|| ForeignProcess::Found {
@@ -115,12 +118,14 @@ mod tests {
         // This process stands for the shim of the child, and for another program.
         let socket = Stdio::from(OwnedFd::from(own));
         let mut child = Command::new("sleep").arg("60").stdin(socket).spawn().unwrap();
-        let found = ports.map(|port| on_port(port, &Family::Shim(child.id())));
+        let found = ports.map(|port| on_port(port, &ServiceProcesses::Shim(child.id())));
         child.kill().unwrap();
         child.wait().unwrap();
         let [own, other] = found.map(|it| it.unwrap().remove(0).other);
         assert_eq!(own, None);
-        let this = std::process::id();
-        assert!(matches!(other, Some(ForeignProcess::Found { process, .. }) if process == this));
+        let test_pid = std::process::id();
+        assert!(
+            matches!(other, Some(ForeignProcess::Found { process, .. }) if process == test_pid)
+        );
     }
 }

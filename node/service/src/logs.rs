@@ -6,7 +6,7 @@ use std::path::Path;
 
 use baton_base::id::GroupName;
 
-use super::effect::persist_advice;
+use super::settings_support::persist_hint;
 use baton_host::config::GroupConfig;
 
 /// The file in a shim's directory that the service's output is written to.
@@ -42,7 +42,7 @@ pub fn read_only_hint(
         format!(
             "hint: a release is read-only. For a cache, add the path to `writable` in baton.toml. For files that must outlive the \
              release, {}",
-            persist_advice(group, settings)
+            persist_hint(group, settings)
         )
     })
 }
@@ -52,11 +52,11 @@ pub fn read_only_hint(
 /// # Errors
 /// When a file is there and cannot be read.
 pub fn tail(dir: &Path, lines: usize) -> io::Result<Vec<String>> {
-    let mut bytes = end_of(&dir.join(LOG_FILE), TAIL_BYTES_MAX)?;
+    let mut bytes = read_tail(&dir.join(LOG_FILE), TAIL_BYTES_MAX)?;
     let room = TAIL_BYTES_MAX.saturating_sub(bytes.len() as u64);
     let enough = bytes.iter().filter(|byte| **byte == b'\n').count() >= lines;
     if room > 0 && !enough {
-        let mut older = end_of(&dir.join(LOG_FILE_OLD), room)?;
+        let mut older = read_tail(&dir.join(LOG_FILE_OLD), room)?;
         older.append(&mut bytes);
         bytes = older;
     }
@@ -66,16 +66,16 @@ pub fn tail(dir: &Path, lines: usize) -> io::Result<Vec<String>> {
     Ok(all.into_iter().skip(extra).map(str::to_owned).collect())
 }
 
-fn end_of(path: &Path, most: u64) -> io::Result<Vec<u8>> {
-    let Some(mut file) = open(path)? else { return Ok(Vec::new()) };
+fn read_tail(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let Some(mut file) = open_if_exists(path)? else { return Ok(Vec::new()) };
     let size = file.metadata()?.len();
-    file.seek(SeekFrom::Start(size.saturating_sub(most)))?;
+    file.seek(SeekFrom::Start(size.saturating_sub(max_bytes)))?;
     let mut bytes = Vec::new();
-    file.take(most).read_to_end(&mut bytes)?;
+    file.take(max_bytes).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-fn open(path: &Path) -> io::Result<Option<File>> {
+fn open_if_exists(path: &Path) -> io::Result<Option<File>> {
     match File::open(path) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -9,17 +9,17 @@ const PROCESSES_MAX: usize = 4096;
 
 /// Returns the shortage that a second copy of `process` and its descendants would meet. Blocks.
 pub fn shortage(process: u32) -> Option<MemoryShortage> {
-    let available_mib = kibibytes("/proc/meminfo", "MemAvailable:")? / 1024;
-    let used_mib = used(process) / 1024;
+    let available_mib = read_kib("/proc/meminfo", "MemAvailable:")? / 1024;
+    let used_mib = used_kib(process) / 1024;
     (used_mib > available_mib).then_some(MemoryShortage { used_mib, available_mib })
 }
 
 /// Returns the KiB that no file holds. Pages that workers share with their parent count for each, so this is an upper limit.
-fn used(process: u32) -> u64 {
+fn used_kib(process: u32) -> u64 {
     let (mut waiting, mut sum) = (vec![process], 0);
     for _ in 0..PROCESSES_MAX {
         let Some(process) = waiting.pop() else { break };
-        sum += kibibytes(&format!("/proc/{process}/status"), "RssAnon:").unwrap_or_default();
+        sum += read_kib(&format!("/proc/{process}/status"), "RssAnon:").unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{process}/task/{process}/children"))
             .unwrap_or_default();
         waiting.extend(children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()));
@@ -27,7 +27,7 @@ fn used(process: u32) -> u64 {
     sum
 }
 
-fn kibibytes(file: &str, key: &str) -> Option<u64> {
+fn read_kib(file: &str, key: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
 }

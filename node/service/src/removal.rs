@@ -8,16 +8,16 @@ use baton_base::id::GroupName;
 use baton_rollout::slot::Slot;
 use baton_spec::service::ProcessSpec;
 
-use super::directory::Directory;
-use super::environment::RUN_VARIABLES;
+use super::directory::GroupDirectory;
+use super::environment::RUN_VARIABLES_FILE;
 use super::launch::{slot_link, state_dir};
-use super::leftovers::{self, JOBS, entries};
+use super::leftovers::{self, JOBS_DIR, entries};
 use super::shim::SOCKET_FILE;
-use super::shim::exec::{ServiceHandle, ShimProgram};
+use super::shim::client::{ServiceHandle, ShimCommand};
 use super::supervisor::shim_workers;
-use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
+use super::systemd::{self, Systemd, UNIT_DIR, environment, task, unit_file};
 use baton_host::build_caches;
-use baton_host::config::generated_name;
+use baton_host::config::generated_unit_name;
 use baton_host::store::Store;
 
 /// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
@@ -27,16 +27,16 @@ const WRITTEN_BY_BATON: &str = "# Written by baton";
 pub(super) struct Removal<'a> {
     pub(super) group: &'a GroupName,
     /// Directory at which the server shows the release, if the configuration still names it.
-    pub(super) directory: Option<Directory>,
+    pub(super) directory: Option<GroupDirectory>,
     pub(super) run_dir: &'a Path,
     pub(super) store: &'a Store,
-    pub(super) shim: &'a ShimProgram,
+    pub(super) shim: &'a ShimCommand,
 }
 
 impl Removal<'_> {
     /// Takes every step that is left. After an error or a kill, it can be called again.
-    pub(super) async fn carry_out(&self) -> Result<(), String> {
-        let jobs = self.run_dir.join(JOBS).join(self.group.as_str());
+    pub(super) async fn run(&self) -> Result<(), String> {
+        let jobs = self.run_dir.join(JOBS_DIR).join(self.group.as_str());
         let runs = Vec::from_iter(entries(&jobs).flat_map(|job| entries(&job)));
         runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
@@ -52,21 +52,21 @@ impl Removal<'_> {
             .iter()
             .cloned()
             .chain(runs)
-            .chain(shim_workers::directories(self.run_dir, self.group))
+            .chain(shim_workers::worker_dirs(self.run_dir, self.group))
         {
             self.stop_under_shim(&dir).await?;
         }
         if let Some(directory) = &self.directory {
             let tree = self.store.current_link(self.group.as_str()).canonicalize().ok();
-            directory.vacate(tree.as_deref()).map_err(directory.failed())?;
+            directory.restore_original(tree.as_deref()).map_err(directory.error_context())?;
         }
         for link in instances.iter().map(slot_link).chain([self.group.to_string()]) {
             self.store.remove_current(&link).map_err(|it| it.to_string())?;
         }
         // A shim keeps its directory, and a command that was killed may have left the other file.
-        let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES));
+        let secrets = states.iter().map(|dir| dir.join(RUN_VARIABLES_FILE));
         secrets
-            .chain([environment::of_builds(self.group.as_str())])
+            .chain([environment::build_env_file(self.group.as_str())])
             .for_each(|it| _ = std::fs::remove_file(it));
         // With these files, a new service of the group would count as one that a person has stopped.
         for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
@@ -88,7 +88,7 @@ impl Removal<'_> {
 
 /// Stops and removes every unit that baton has written for a group.
 pub async fn remove_units(group: &GroupName) -> Result<(), String> {
-    let main = generated_name(group);
+    let main = generated_unit_name(group);
     let stem = main.trim_end_matches(".service");
     let is_of_service = |name: &str| {
         name.strip_prefix(stem)
@@ -98,12 +98,12 @@ pub async fn remove_units(group: &GroupName) -> Result<(), String> {
         std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(WRITTEN_BY_BATON))
     };
     let mut systemd = Systemd::default();
-    let files = entries(Path::new(UNITS)).filter(|file| file.is_file());
+    let files = entries(Path::new(UNIT_DIR)).filter(|file| file.is_file());
     for file in files.collect::<Vec<_>>() {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         if is_of_service(&name) && is_written(&file) {
             systemd.clear(&name).await.map_err(|error| format!("{name}: {error}"))?;
-            environment::forget(&name);
+            environment::remove_kept_output(&name);
             unit_file::remove_named(&name).map_err(|error| format!("{name}: {error}"))?;
         }
     }

@@ -5,80 +5,84 @@ use std::path::Path;
 use baton_spec::runtime::DIRECTORY;
 use baton_spec::service::{ReadinessProbe, ServiceSpec};
 
-use super::needs::PROGRAMS;
+use super::requirements::SYSTEM_PATH;
 
 /// Authorities that Debian, Ubuntu and Red Hat trust. A runtime would look for its own at the place of its build.
-const CERTIFICATES: [&str; 2] =
+const CA_BUNDLES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// Variables that lead a runtime to its files. Another group sees them at another place than the build did.
-const PLACES: [(&str, &str); 2] = [("JAVA_HOME", "lib/jvm"), ("PYTHONTZPATH", "share/zoneinfo")];
+const PATH_VARIABLES: [(&str, &str); 2] =
+    [("JAVA_HOME", "lib/jvm"), ("PYTHONTZPATH", "share/zoneinfo")];
 
 /// Directory in which npm, pnpm and Yarn put the programs of packages.
-pub(crate) const NODE_PROGRAMS: &str = "node_modules/.bin";
+pub(crate) const NODE_BIN_DIR: &str = "node_modules/.bin";
 
 /// Returns the directories with the programs of a release that has runtimes. A virtual environment has the same Python, with its packages.
-pub(crate) fn directories(tree: &Path) -> Vec<String> {
+pub(crate) fn bin_directories(tree: &Path) -> Vec<String> {
     let virtual_ones =
-        ["venv", ".venv"].into_iter().filter(|it| tree.join(it).join("pyvenv.cfg").is_file());
+        ["venv", ".venv"].into_iter().filter(|name| tree.join(name).join("pyvenv.cfg").is_file());
     virtual_ones.chain([DIRECTORY]).map(|it| format!("{it}/bin")).collect()
 }
 
-/// Lets all commands of a release use its runtimes. They see the files of the `tree` at `seen`.
-pub(crate) fn put_first(spec: &mut ServiceSpec, tree: &Path, seen: &Path) {
-    let (own, shown) = (directories(tree), |path: &str| seen.join(path).display().to_string());
-    let certificates = CERTIFICATES.into_iter().find(|it| Path::new(it).is_file());
+/// Lets all commands of a release use its runtimes. They see the files of the `tree` at `runtime_root`.
+pub(crate) fn use_bundled_runtimes(spec: &mut ServiceSpec, tree: &Path, runtime_root: &Path) {
+    let (bundled, shown) =
+        (bin_directories(tree), |path: &str| runtime_root.join(path).display().to_string());
+    let certificates = CA_BUNDLES.into_iter().find(|it| Path::new(it).is_file());
     let certificates =
         certificates.map_or_else(|| shown(&format!("{DIRECTORY}/ssl/cacert.pem")), str::to_owned);
-    let places = PLACES.map(|(name, it)| (name, format!("{DIRECTORY}/{it}")));
-    let places = Vec::from_iter(places.iter().filter(|(_, it)| tree.join(it).is_dir()));
+    let paths = PATH_VARIABLES.map(|(name, it)| (name, format!("{DIRECTORY}/{it}")));
+    let paths = Vec::from_iter(paths.iter().filter(|(_, it)| tree.join(it).is_dir()));
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
-        let usual = run.env.remove("PATH").unwrap_or_else(|| PROGRAMS.join(":"));
+        let default_path = run.env.remove("PATH").unwrap_or_else(|| SYSTEM_PATH.join(":"));
         run.env.insert(
             "PATH".to_owned(),
-            Vec::from_iter(own.iter().map(|it| shown(it)).chain([usual])).join(":"),
+            Vec::from_iter(bundled.iter().map(|it| shown(it)).chain([default_path])).join(":"),
         );
         run.env.entry("SSL_CERT_FILE".to_owned()).or_insert_with(|| certificates.clone());
-        for (name, path) in &places {
+        for (name, path) in &paths {
             run.env.entry((*name).to_owned()).or_insert_with(|| shown(path));
         }
     }
-    for program in programs(spec) {
-        let mut places = own.iter().map(|it| format!("{it}/{program}"));
-        let found = places.find(|it| is_bare(program, tree) && tree.join(it).is_file());
+    for program in executables_mut(spec) {
+        let mut paths = bundled.iter().map(|it| format!("{it}/{program}"));
+        let found =
+            paths.find(|candidate| is_bare_name(program, tree) && tree.join(candidate).is_file());
         found.into_iter().for_each(|path| *program = path);
     }
 }
 
 /// Lets all commands of a release find the programs of its npm packages. These come last, because packages bring programs with names
 /// such as `which`, which must not hide those of the system.
-pub(crate) fn add_node_programs(spec: &mut ServiceSpec, tree: &Path, seen: &Path) {
-    if !tree.join(NODE_PROGRAMS).is_dir() {
+pub(crate) fn add_node_bin_dir(spec: &mut ServiceSpec, tree: &Path, runtime_root: &Path) {
+    if !tree.join(NODE_BIN_DIR).is_dir() {
         return;
     }
     // Without systemd, a service gets the search path of the daemon.
     let inherited = std::env::var("PATH").ok().filter(|_| !crate::systemd::runs_this_process());
-    let usual = inherited.unwrap_or_else(|| PROGRAMS.join(":"));
+    let default_path = inherited.unwrap_or_else(|| SYSTEM_PATH.join(":"));
     for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
-        let path = run.env.entry("PATH".to_owned()).or_insert_with(|| usual.clone());
-        *path = format!("{path}:{}", seen.join(NODE_PROGRAMS).display());
+        let path = run.env.entry("PATH".to_owned()).or_insert_with(|| default_path.clone());
+        *path = format!("{path}:{}", runtime_root.join(NODE_BIN_DIR).display());
     }
-    for program in programs(spec) {
-        let own = format!("{NODE_PROGRAMS}/{program}");
-        let is_of_system = usual.split(':').any(|place| Path::new(place).join(&program).is_file());
-        if is_bare(program, tree) && !is_of_system && tree.join(&own).is_file() {
-            *program = own;
+    for program in executables_mut(spec) {
+        let bundled = format!("{NODE_BIN_DIR}/{program}");
+        let is_of_system =
+            default_path.split(':').any(|dir| Path::new(dir).join(&program).is_file());
+        if is_bare_name(program, tree) && !is_of_system && tree.join(&bundled).is_file() {
+            *program = bundled;
         }
     }
 }
 
 /// Returns whether a program is named without its place.
-fn is_bare(program: &str, tree: &Path) -> bool {
+fn is_bare_name(program: &str, tree: &Path) -> bool {
     !program.contains('/') && !tree.join(program).is_file()
 }
 
 /// Returns the first word of each command. systemd does not look for that in `PATH`.
-fn programs(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
+fn executables_mut(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
     let probe = match &mut spec.ready.probe {
         ReadinessProbe::Command(command) => Some(command),
         _ => None,
@@ -100,16 +104,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_find_the_programs_of_npm_packages_after_those_of_the_system() {
+    fn system_executables_take_precedence_over_npm_ones() {
         let tree = tempfile::tempdir().unwrap();
-        let programs = tree.path().join(NODE_PROGRAMS);
+        let programs = tree.path().join(NODE_BIN_DIR);
         std::fs::create_dir_all(&programs).unwrap();
         for name in ["sh", "own-migrator"] {
             std::fs::write(programs.join(name), "").unwrap();
         }
         let text = "run.command = ['sh']\nready.tcp = 80\ntask = [{ name = 'a', command = ['own-migrator'] }]";
         let mut spec = parse(text).unwrap().spec.unwrap();
-        add_node_programs(&mut spec, tree.path(), Path::new("/srv/shop"));
+        add_node_bin_dir(&mut spec, tree.path(), Path::new("/srv/shop"));
         assert_eq!(spec.run.command, ["sh"]);
         assert_eq!(spec.tasks[0].command, ["node_modules/.bin/own-migrator"]);
         assert!(spec.run.env["PATH"].ends_with(":/srv/shop/node_modules/.bin"));

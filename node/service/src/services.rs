@@ -16,32 +16,32 @@ use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
-use super::attempts::Attempts;
-use super::directory::{Draft, Notes};
+use super::directory::{DeployNotes, ViewDraft};
 use super::environment::{ServiceEnvironment, environment};
 use super::hooks::Hooks;
 use super::instance::Instance;
-use super::kind::{Init, ServiceKind, Start};
+use super::kind::{InitSystem, ServiceKind, StartMethod};
 use super::launch::{Launcher, slot_link, state_dir};
 use super::leftovers::Leftovers;
-use super::offer::{SharedOffer, readable};
-use super::preparation::Sharing;
+use super::mesh_settings::{SharedMeshSettings, readable_variables};
+use super::provisioning::PathOverlaps;
 use super::removal::Removal;
-use super::secrets::Secrets;
-use super::settings::SettingsKey;
-use super::shim::exec::ShimProgram;
+use super::retry::Retry;
+use super::secrets::SecretRedactor;
+use super::settings_hashes::SettingsKey;
+use super::shim::client::ShimCommand;
 use super::shutdown::Shutdown;
 use super::supervisor::files::FilesSupervisor;
 use super::supervisor::shim::ShimSupervisor;
 use super::supervisor::shim_workers;
 use super::supervisor::unit::UnitSupervisor;
 use super::tasks::{self, TaskRunner};
-use super::worker_limits::{Limiting, SharedLimits};
+use super::worker_limits::{SharedWorkerLimits, WorkerLimiter};
 use super::{instance, logs, systemd};
 use crate::agent_check::AgentCheck;
 use baton_files::error::StoreError;
 use baton_host::config::{Config, GroupConfig, UnitConfig};
-use baton_host::differences::Differences;
+use baton_host::modified_files::ModifiedFiles;
 use baton_host::store::Store;
 
 /// Purpose of the key that hides settings, for its derivation from the node's key.
@@ -51,9 +51,9 @@ const SETTINGS_KEY_CONTEXT: &str = "baton 2026-12 hashes of a service's settings
 pub(crate) type Groups = BTreeMap<GroupName, (ServiceKind, GroupConfig)>;
 
 /// Returns the groups of a configuration, or the first one whose settings work only under systemd.
-pub fn groups_of(config: &Config, init: Init) -> Result<Groups, GroupName> {
+pub fn classify_groups(config: &Config, init: InitSystem) -> Result<Groups, GroupName> {
     let with_kind = |(name, group): (&GroupName, &GroupConfig)| {
-        let kind = ServiceKind::of(group, init).ok_or_else(|| name.clone())?;
+        let kind = ServiceKind::from_config(group, init).ok_or_else(|| name.clone())?;
         Ok((name.clone(), (kind, group.clone())))
     };
     config.groups.iter().map(with_kind).collect()
@@ -66,16 +66,16 @@ pub struct Services {
     run_dir: PathBuf,
     data_dir: PathBuf,
     store: Arc<Store>,
-    shim: ShimProgram,
+    shim: ShimCommand,
     agent_check: Option<Arc<AgentCheck>>,
-    secrets: Secrets,
+    secrets: SecretRedactor,
     settings_key: SettingsKey,
     /// Notes of each group, to which its instances and its tasks add.
-    notes: BTreeMap<GroupName, Notes>,
+    notes: BTreeMap<GroupName, DeployNotes>,
     /// Draft of each group. One slot makes it, and the other one takes it up.
-    drafts: BTreeMap<GroupName, Draft>,
-    offers: BTreeMap<GroupName, SharedOffer>,
-    limits: BTreeMap<GroupName, SharedLimits>,
+    drafts: BTreeMap<GroupName, ViewDraft>,
+    mesh_settings: BTreeMap<GroupName, SharedMeshSettings>,
+    limits: BTreeMap<GroupName, SharedWorkerLimits>,
     /// Signal that ends all services when the machine shuts down.
     pub shutdown: Shutdown,
 }
@@ -86,18 +86,24 @@ impl Services {
         config: &Config,
         groups: Groups,
         store: Arc<Store>,
-        shim: ShimProgram,
+        shim: ShimCommand,
         agent_check: Option<Arc<AgentCheck>>,
         seed: [u8; 32],
     ) -> Self {
         if systemd::runs_this_process() {
-            systemd::plain_copy::remove_unused();
+            systemd::env_file_copy::remove_unused();
         }
         Self {
-            notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect_map(),
-            drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect_map(),
-            offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect_map(),
-            limits: groups.keys().map(|name| (name.clone(), SharedLimits::default())).collect_map(),
+            notes: groups.keys().map(|name| (name.clone(), DeployNotes::default())).collect_map(),
+            drafts: groups.keys().map(|name| (name.clone(), ViewDraft::default())).collect_map(),
+            mesh_settings: groups
+                .keys()
+                .map(|name| (name.clone(), SharedMeshSettings::default()))
+                .collect_map(),
+            limits: groups
+                .keys()
+                .map(|name| (name.clone(), SharedWorkerLimits::default()))
+                .collect_map(),
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
@@ -105,17 +111,19 @@ impl Services {
             store,
             shim,
             agent_check,
-            secrets: Secrets::of(config.groups.values().map(|group| &group.unit.environment)),
+            secrets: SecretRedactor::new(
+                config.groups.values().map(|group| &group.unit.environment),
+            ),
             settings_key: blake3::derive_key(SETTINGS_KEY_CONTEXT, &seed),
             shutdown: Shutdown::default(),
         }
     }
 
     /// Lets the processes of a group start with these settings from now on.
-    pub fn take_offer(&self, group: &GroupName, offer: ProcessSettings) {
+    pub fn set_mesh_settings(&self, group: &GroupName, offer: ProcessSettings) {
         let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
-        self.secrets.learn_values(revisions.flat_map(|it| readable(it)));
-        if let Some(shared) = self.offers.get(group) {
+        self.secrets.add_values(revisions.flat_map(|it| readable_variables(it)));
+        if let Some(shared) = self.mesh_settings.get(group) {
             shared.set(offer);
         }
     }
@@ -127,7 +135,7 @@ impl Services {
         order: WorkerLimits,
     ) -> impl Future<Output = Option<()>> + use<> {
         let launcher = self.launcher(&Slot::First.with_name(group));
-        let limiting = Limiting {
+        let limiting = WorkerLimiter {
             group: group.clone(),
             order,
             limits: self.limits.get(group).cloned().unwrap_or_default(),
@@ -135,44 +143,44 @@ impl Services {
             run_dir: self.run_dir.clone(),
             shim: self.shim.clone(),
         };
-        limiting.limits.want(order);
+        limiting.limits.set_desired(order);
         async move {
-            limiting.carry_out().await?;
+            limiting.apply().await?;
             if let Some(launcher) = launcher {
                 launcher.await_site(&limiting.run_dir.join(limiting.group.as_str()), order).await;
             }
-            limiting.limits.is_wanted(order).then_some(())
+            limiting.limits.is_desired(order).then_some(())
         }
     }
 
     /// Starts the task of each instance, and returns the queues of their actions. Each task first tells what is running.
     pub fn start(
         &self,
-        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+        events: &mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> BTreeMap<InstanceName, Instance> {
-        self.groups.keys().flat_map(|name| self.start_group(name, tell)).collect_map()
+        self.groups.keys().flat_map(|name| self.start_group(name, events)).collect_map()
     }
 
     /// Like [`Self::start`], for one group.
     pub fn start_group(
         &self,
         name: &GroupName,
-        tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
+        events: &mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> BTreeMap<InstanceName, Instance> {
         let slots = self.groups.get(name).into_iter().flat_map(|(_, it)| it.slots());
         let all = slots.map(|slot| slot.with_name(name));
         let start =
-            |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
+            |launcher: Launcher| (launcher.instance(), self.start_one(launcher, events.clone()));
         all.filter_map(|instance| self.launcher(&instance)).map(start).collect_map()
     }
 
     fn start_one(
         &self,
         launcher: Launcher,
-        tell: mpsc::Sender<(InstanceName, ServiceEvent)>,
+        events: mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> Instance {
         let (group, dir) = (launcher.group.clone(), state_dir(&self.run_dir, &launcher.instance()));
-        let setup = instance::Setup {
+        let setup = instance::InstanceContext {
             group: group.clone(),
             dir: dir.clone(),
             launcher: launcher.clone(),
@@ -180,10 +188,10 @@ impl Services {
             settings_key: self.settings_key,
             agent_check: self.agent_check.clone(),
             shutdown: self.shutdown.clone(),
-            tell,
+            events,
         };
-        match launcher.kind.start() {
-            Start::Shim => {
+        match launcher.kind.start_method() {
+            StartMethod::Shim => {
                 let shim = ShimSupervisor::new(
                     group,
                     dir.clone(),
@@ -193,7 +201,7 @@ impl Services {
                 );
                 instance::start(setup, FilesSupervisor::new(shim, launcher, dir))
             }
-            Start::WrittenUnit | Start::DropIn => {
+            StartMethod::GeneratedUnit | StartMethod::DropIn => {
                 let unit =
                     UnitSupervisor::new(launcher.clone(), dir.clone(), self.data_dir.clone());
                 instance::start(setup, FilesSupervisor::new(unit, launcher, dir))
@@ -204,14 +212,14 @@ impl Services {
     /// Runs a task of a release beside the instance in `slot`, or finds out how it has ended.
     pub async fn run_task(&self, action: TaskAction, slot: Slot) -> (PermitId, TaskOutcome) {
         let (TaskAction::Start(permit, _) | TaskAction::Find(permit, _)) = action;
-        (permit, self.run_beside(action.into(), slot).await)
+        (permit, self.run_task_request(action.into(), slot).await)
     }
 
     /// Like [`Self::run_task`], for a run of a job.
     pub async fn run_job(&self, action: JobAction, slot: Slot) -> TaskOutcome {
         let (JobAction::Start(run, _) | JobAction::Find(run, _)) = action.clone();
-        let outcome = self.run_beside(action.into(), slot).await;
-        self.leftovers().note_end(&run).await;
+        let outcome = self.run_task_request(action.into(), slot).await;
+        self.leftovers().record_exit(&run).await;
         outcome
     }
 
@@ -220,21 +228,23 @@ impl Services {
         Leftovers::new(self.run_dir.clone(), self.shim.clone())
     }
 
-    async fn run_beside(&self, order: tasks::Order, slot: Slot) -> TaskOutcome {
-        let Some((launcher, runner)) = self.task_runner(&slot.with_name(&order.group)) else {
-            let reason = format!("the server's configuration has no [groups.{}]", order.group);
+    async fn run_task_request(&self, request: tasks::TaskRunRequest, slot: Slot) -> TaskOutcome {
+        let Some((launcher, runner)) = self.task_runner(&slot.with_name(&request.group)) else {
+            let reason = format!("the server's configuration has no [groups.{}]", request.group);
             return TaskOutcome::Unknown { reason };
         };
-        tasks::carry_out(order, launcher, runner).await
+        tasks::execute(request, launcher, runner).await
     }
 
     /// Stops the service of a removed group for good, unless the unit is the administrator's own. No instance may watch it.
-    pub async fn clear(&self, group: &GroupName) -> ServiceRemains {
+    pub async fn remove_service(&self, group: &GroupName) -> ServiceRemains {
         let launcher = self.launcher(&Slot::First.with_name(group));
         // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start without the release.
         let link = self.store.current_link(group.as_str());
         let is_mounted = systemd::drop_in::mounted_links().contains(&link);
-        if is_mounted || launcher.as_ref().is_some_and(|it| it.kind.start() == Start::DropIn) {
+        if is_mounted
+            || launcher.as_ref().is_some_and(|it| it.kind.start_method() == StartMethod::DropIn)
+        {
             tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
             return ServiceRemains::AdoptedUnit;
         }
@@ -242,17 +252,20 @@ impl Services {
         let directory = launcher.filter(|it| it.has_run(group)).map(|it| it.directory());
         let (run_dir, store, shim) = (&self.run_dir, &self.store, &self.shim);
         let removal = Removal { group, directory, run_dir, store, shim };
-        let mut attempts = Attempts::new(group, "stopping the service of a removed group");
-        while let Err(error) = removal.carry_out().await {
-            attempts.failed(&error).await;
+        let mut retry = Retry::new(group, "stopping the service of a removed group");
+        while let Err(error) = removal.run().await {
+            retry.wait_after_failure(&error).await;
         }
-        attempts.succeeded();
+        retry.log_success();
         tracing::info!(%group, "the group was removed, and its service has stopped");
         ServiceRemains::Nothing
     }
 
     /// Reads the files that the groups' directories show. Tells `pace` the size of each read. Blocks.
-    pub fn scrub_directories(&self, pace: &mut dyn FnMut(u64)) -> BTreeMap<GroupName, Differences> {
+    pub fn scrub_directories(
+        &self,
+        pace: &mut dyn FnMut(u64),
+    ) -> BTreeMap<GroupName, ModifiedFiles> {
         let scrub = |group: &GroupName| {
             let scrubbed = self.launcher(&Slot::First.with_name(group))?.directory().scrub(pace);
             let warn = |error: &std::io::Error| {
@@ -276,7 +289,7 @@ impl Services {
             return crate::output::tail(group, units, lines);
         }
         // A shim writes to its directory at each start.
-        let mut dirs = shim_workers::directories(&self.run_dir, group);
+        let mut dirs = shim_workers::worker_dirs(&self.run_dir, group);
         dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.with_name(group))));
         dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
         let mut all: Vec<_> =
@@ -291,18 +304,18 @@ impl Services {
 
     fn under_systemd(&self, group: &GroupName) -> Option<&GroupConfig> {
         let (kind, config) = self.groups.get(group)?;
-        match kind.start() {
-            Start::Shim => None,
-            Start::WrittenUnit | Start::DropIn => Some(config),
+        match kind.start_method() {
+            StartMethod::Shim => None,
+            StartMethod::GeneratedUnit | StartMethod::DropIn => Some(config),
         }
     }
 
     /// Returns what runs commands in the environment of an instance; `None` if this server has no such group.
     fn task_runner(&self, instance: &InstanceName) -> Option<(Launcher, TaskRunner)> {
         let launcher = self.launcher(instance)?;
-        let runner = match launcher.kind.start() {
-            Start::Shim => TaskRunner::Shim(self.shim.clone(), self.run_dir.clone()),
-            Start::WrittenUnit | Start::DropIn => {
+        let runner = match launcher.kind.start_method() {
+            StartMethod::Shim => TaskRunner::Shim(self.shim.clone(), self.run_dir.clone()),
+            StartMethod::GeneratedUnit | StartMethod::DropIn => {
                 let dir = state_dir(&self.run_dir, instance);
                 TaskRunner::Unit(Box::new(UnitSupervisor::new(
                     launcher.clone(),
@@ -319,10 +332,10 @@ impl Services {
         let (kind, config) = self.groups.get(&group)?.clone();
         let (store, secrets) = (Arc::clone(&self.store), self.secrets.clone());
         let others = self.groups.iter().filter(|(name, _)| **name != group);
-        let sharing = Sharing::of(&config, others.map(|(name, (_, other))| (name, other)));
+        let sharing = PathOverlaps::new(&config, others.map(|(name, (_, other))| (name, other)));
         let notes = self.notes.get(&group)?.clone();
         let draft = self.drafts.get(&group)?.clone();
-        let offer = self.offers.get(&group)?.clone();
+        let offer = self.mesh_settings.get(&group)?.clone();
         let limits = self.limits.get(&group)?.clone();
         Some(Launcher {
             group,
@@ -334,7 +347,7 @@ impl Services {
             sharing,
             notes,
             draft,
-            offer,
+            mesh_settings: offer,
             limits,
         })
     }
@@ -342,7 +355,7 @@ impl Services {
 
 /// Returns a group that would lose a slot with an instance by this configuration. Nobody would supervise that instance, or ever
 /// stop it.
-pub fn lost_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
+pub fn find_orphaned_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
     for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
         if store.current(&slot_link(&Slot::Second.with_name(group)))?.is_some() {
             return Ok(Some(group.clone()));

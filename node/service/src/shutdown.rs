@@ -13,15 +13,15 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(80);
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     /// Canceled when the services are to be drained and stopped.
-    pub(crate) begun: CancellationToken,
+    pub(crate) requested: CancellationToken,
     /// Tasks of the services. Each task ends once its service has ended.
     pub(crate) services: TaskTracker,
 }
 
 impl Shutdown {
     /// Drains and stops all services. Returns when they have ended, or after a timeout.
-    pub async fn end_services(&self) {
-        self.begun.cancel();
+    pub async fn stop_services(&self) {
+        self.requested.cancel();
         self.services.close();
         if timeout(SERVICES_TIMEOUT, self.services.wait()).await.is_err() {
             tracing::warn!("not every service has ended within {SERVICES_TIMEOUT:?}");

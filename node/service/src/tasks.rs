@@ -10,56 +10,60 @@ use baton_rollout::agent::task::TaskAction;
 use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
 use tokio::time::{Instant, sleep_until};
 
-use super::launch::{Launcher, Occasion, TaskLaunch};
+use super::launch::{Launcher, TaskLaunch, TaskTrigger};
 use super::leftovers;
-use super::secrets::Secrets;
-use super::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
-use super::shim::message::{Ended, Exited, Start, State};
+use super::secrets::SecretRedactor;
+use super::shim::client::{ServiceHandle, ShimCommand, ShimError, ShimUpdate};
+use super::shim::message::{ExitReport, ProcessExit, ShimServiceState, StartParams};
 use super::supervisor::unit::UnitSupervisor;
 
 /// Directory of the shims that run tasks, beside those of the services. No group can have this name.
-const TASKS: &str = ".tasks";
+const TASKS_DIR: &str = ".tasks";
 
 /// Number of the signal that asks a task to end after its timeout, and the time that it then has.
-const STOP: (i32, std::time::Duration) = (15, JOB_STOP_TIMEOUT);
+const STOP_SIGNAL_AND_GRACE: (i32, std::time::Duration) = (15, JOB_STOP_TIMEOUT);
 
 /// Program that runs tasks of a group.
 pub enum TaskRunner {
     /// Shim of the task's own.
-    Shim(ShimProgram, PathBuf),
+    Shim(ShimCommand, PathBuf),
     /// systemd, with the settings of the group's service.
     Unit(Box<UnitSupervisor>),
 }
 
 /// Order to run a command of a release, or to find out how it has ended.
-pub struct Order {
+pub struct TaskRunRequest {
     pub(crate) group: GroupName,
-    occasion: Occasion,
+    trigger: TaskTrigger,
     release: ReleaseId,
     /// Whether no daemon has started the command yet.
     is_new: bool,
 }
 
-impl From<TaskAction> for Order {
+impl From<TaskAction> for TaskRunRequest {
     fn from(action: TaskAction) -> Self {
         let is_new = matches!(action, TaskAction::Start(..));
         let (TaskAction::Start(permit, run) | TaskAction::Find(permit, run)) = action;
         let TaskRun { group, release, name, .. } = run;
-        Self { group, occasion: Occasion::Task(permit, name), release, is_new }
+        Self { group, trigger: TaskTrigger::Task(permit, name), release, is_new }
     }
 }
 
-impl From<JobAction> for Order {
+impl From<JobAction> for TaskRunRequest {
     fn from(action: JobAction) -> Self {
         let is_new = matches!(action, JobAction::Start(..));
         let (JobAction::Start(run, release) | JobAction::Find(run, release)) = action;
-        Self { group: run.group.clone(), occasion: Occasion::Job(run), release, is_new }
+        Self { group: run.group.clone(), trigger: TaskTrigger::Job(run), release, is_new }
     }
 }
 
 /// Carries out an order, and returns how the command has ended.
-pub async fn carry_out(order: Order, launcher: Launcher, mut runner: TaskRunner) -> TaskOutcome {
-    let Order { group, occasion, release, is_new } = order;
+pub async fn execute(
+    request: TaskRunRequest,
+    launcher: Launcher,
+    mut runner: TaskRunner,
+) -> TaskOutcome {
+    let TaskRunRequest { group, trigger: occasion, release, is_new } = request;
     if is_new {
         failpoint::reach(Failpoint::TaskRecorded);
     }
@@ -68,9 +72,9 @@ pub async fn carry_out(order: Order, launcher: Launcher, mut runner: TaskRunner)
         (Err(reason), _) if is_new => TaskOutcome::Failed { reason },
         (Err(reason), _) => TaskOutcome::Unknown { reason },
         (Ok(task), TaskRunner::Unit(unit)) if is_new => unit.run_task(&task).await,
-        (Ok(task), TaskRunner::Unit(unit)) => unit.find_task(&task).await,
+        (Ok(task), TaskRunner::Unit(unit)) => unit.wait_for_task(&task).await,
         (Ok(task), TaskRunner::Shim(program, run_dir)) => {
-            let program = if matches!(occasion, Occasion::Job(_)) {
+            let program = if matches!(occasion, TaskTrigger::Job(_)) {
                 program.for_jobs()
             } else {
                 program.clone()
@@ -85,10 +89,10 @@ pub async fn carry_out(order: Order, launcher: Launcher, mut runner: TaskRunner)
 }
 
 /// Returns the directory of one start. Beside it are those of earlier starts.
-pub fn directory(run_dir: &Path, occasion: &Occasion) -> PathBuf {
-    match occasion {
-        Occasion::Task(permit, _) => run_dir.join(TASKS).join(permit.to_string()),
-        Occasion::Job(run) => leftovers::directory(run_dir, run),
+pub fn directory(run_dir: &Path, trigger: &TaskTrigger) -> PathBuf {
+    match trigger {
+        TaskTrigger::Task(permit, _) => run_dir.join(TASKS_DIR).join(permit.to_string()),
+        TaskTrigger::Job(run) => leftovers::directory(run_dir, run),
     }
 }
 
@@ -99,12 +103,12 @@ async fn run_in_shim(
     is_new: bool,
 ) -> TaskOutcome {
     if is_new {
-        if let Err(reason) = begin(handle.dir(), task, None) {
+        if let Err(reason) = prepare_run(handle.dir(), task, None) {
             return TaskOutcome::Failed { reason };
         }
-        if let Err(error) = handle.start(start_of(launcher, task)).await {
+        if let Err(error) = handle.start(start_request(launcher, task)).await {
             return match error {
-                ExecError::Refused(_) | ExecError::NoShim { .. } => {
+                ShimError::Rejected(_) | ShimError::StartFailed { .. } => {
                     TaskOutcome::Failed { reason: error.to_string() }
                 }
                 _ => TaskOutcome::Unknown { reason: error.to_string() },
@@ -112,24 +116,24 @@ async fn run_in_shim(
         }
         failpoint::reach(Failpoint::TaskStarted);
     } else if !handle.dir().exists() {
-        return TaskOutcome::Unknown { reason: lost() };
+        return TaskOutcome::Unknown { reason: lost_reason() };
     }
     let mut news = handle.events();
-    let until = Instant::now() + task.timeout;
+    let deadline = Instant::now() + task.timeout;
     loop {
         let exited = tokio::select! {
             news = news.recv() => match news {
-                Some(News::Exited(exited)) => exited,
-                Some(News::Connected(status)) => match status.state {
-                    State::Exited(exited) => exited,
-                    State::Idle => return TaskOutcome::Unknown { reason: lost() },
-                    State::Running(_) | State::Ending(_) => continue,
+                Some(ShimUpdate::Exited(exited)) => exited,
+                Some(ShimUpdate::Connected(status)) => match status.state {
+                    ShimServiceState::Exited(exited) => exited,
+                    ShimServiceState::Idle => return TaskOutcome::Unknown { reason: lost_reason() },
+                    ShimServiceState::Running(_) | ShimServiceState::Ending(_) => continue,
                 },
-                Some(News::Lost(_)) => continue,
-                None => return TaskOutcome::Unknown { reason: lost() },
+                Some(ShimUpdate::Disconnected(_)) => continue,
+                None => return TaskOutcome::Unknown { reason: lost_reason() },
             },
-            () = sleep_until(until) => {
-                let (signal, grace) = STOP;
+            () = sleep_until(deadline) => {
+                let (signal, grace) = STOP_SIGNAL_AND_GRACE;
                 let _ = handle.stop(signal, grace).await;
                 let reason = format!("killed after {:?}", task.timeout);
                 return TaskOutcome::Unknown { reason };
@@ -139,9 +143,9 @@ async fn run_in_shim(
     }
 }
 
-fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
+fn start_request(launcher: &Launcher, task: &TaskLaunch) -> StartParams {
     let TaskLaunch { launch, command, .. } = task;
-    Start {
+    StartParams {
         release: launch.release,
         version: launch.version.clone(),
         group: launcher.group.clone(),
@@ -152,29 +156,31 @@ fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
 }
 
 /// Deletes the directories of the starts before that in `dir`, as far as nothing is left of them. Records the start of a job, in this `unit`.
-pub fn begin(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
+pub fn prepare_run(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
     for earlier in leftovers::entries(dir.parent().unwrap_or(dir))
-        .filter(|path| path.is_dir() && !leftovers::is_open(path))
+        .filter(|path| path.is_dir() && !leftovers::is_active(path))
     {
         let _ = baton_files::remove::tree(earlier);
     }
-    match &task.occasion {
-        Occasion::Task(..) => Ok(()),
-        Occasion::Job(run) => leftovers::begin(dir, run, task.launch.release, unit, task.timeout),
+    match &task.trigger {
+        TaskTrigger::Task(..) => Ok(()),
+        TaskTrigger::Job(run) => {
+            leftovers::record_start(dir, run, task.launch.release, unit, task.timeout)
+        }
     }
 }
 
-fn outcome(exited: &Exited, secrets: &Secrets) -> TaskOutcome {
-    let lines = secrets.hide(&exited.last_lines.join("\n"));
+fn outcome(exited: &ExitReport, secrets: &SecretRedactor) -> TaskOutcome {
+    let lines = secrets.redact(&exited.last_lines.join("\n"));
     let reason = format!("{}\n{lines}", exited.ended).trim_end().to_owned();
     match exited.ended {
-        Ended::Code(0) => TaskOutcome::Succeeded,
-        Ended::Code(_) => TaskOutcome::Failed { reason },
-        Ended::Signal(_) | Ended::Unknown => TaskOutcome::Unknown { reason },
+        ProcessExit::Code(0) => TaskOutcome::Succeeded,
+        ProcessExit::Code(_) => TaskOutcome::Failed { reason },
+        ProcessExit::Signal(_) | ProcessExit::Unknown => TaskOutcome::Unknown { reason },
     }
 }
 
 /// Describes a task of which nothing is left.
-pub(crate) fn lost() -> String {
+pub(crate) fn lost_reason() -> String {
     "the server or its daemon went down in the meantime".to_owned()
 }

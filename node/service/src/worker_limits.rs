@@ -12,93 +12,93 @@ use baton_base::id::GroupName;
 use baton_rollout::agent::worker_limits::WorkerLimits;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
-use crate::attempts::Attempts;
 use crate::boot;
 use crate::leftovers::entries;
-use crate::shim::exec::ShimProgram;
+use crate::retry::Retry;
+use crate::shim::client::ShimCommand;
 use crate::supervisor::shim_workers;
-use crate::supervisor::unit::workers::{HALTED, RECORD};
-use crate::systemd::{self, Systemd, SystemdError, UNITS, UnitState};
-use baton_files::access::Access;
-use baton_host::config::generated_name;
+use crate::supervisor::unit::workers::{HALTED, WORKERS_RECORD};
+use crate::systemd::{self, Systemd, SystemdError, UNIT_DIR, UnitState};
+use baton_files::access::FileAccess;
+use baton_host::config::generated_unit_name;
 use baton_host::store::write_atomically_with;
 
 /// Directory with a file for each group whose workers with `once` may run here.
-const SEATS: &str = "/run/baton-once";
+const LEASE_DIR: &str = "/run/baton-once";
 
 /// Names of the files in a group's state that exist while its workers are halted, and while its site of files is closed.
-const MAINTENANCE: &str = "maintenance";
-const CLOSED_SITE: &str = "site-closed";
+const MAINTENANCE_FILE: &str = "maintenance";
+const SITE_CLOSED_FILE: &str = "site-closed";
 
 /// Name of the drop-in file that keeps systemd from starting a worker then.
 const DROP_IN: &str = "baton-maintenance.conf";
 
 /// Pause between two looks at workers that finish their jobs.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the end of the unit of a worker with `once`.
 pub(crate) fn once_lines(group: &GroupName) -> String {
-    format!("\n[Unit]\nConditionPathExists={SEATS}/{group}\n")
+    format!("\n[Unit]\nConditionPathExists={LEASE_DIR}/{group}\n")
 }
 
 /// Returns whether the group with its state in `dir` is in maintenance.
 pub(crate) fn is_halted(dir: &Path) -> bool {
-    dir.join(MAINTENANCE).exists()
+    dir.join(MAINTENANCE_FILE).exists()
 }
 
 /// Returns whether its site of files is to show the page of the maintenance.
-pub(crate) fn closes_site(dir: &Path) -> bool {
-    dir.join(CLOSED_SITE).exists()
+pub(crate) fn is_site_closed(dir: &Path) -> bool {
+    dir.join(SITE_CLOSED_FILE).exists()
 }
 
 /// Orders for one group. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct SharedLimits {
-    wanted: watch::Sender<WorkerLimits>,
-    in_force: Arc<Mutex<WorkerLimits>>,
+pub(crate) struct SharedWorkerLimits {
+    desired: watch::Sender<WorkerLimits>,
+    applied: Arc<Mutex<WorkerLimits>>,
 }
 
-impl SharedLimits {
-    pub(crate) fn want(&self, order: WorkerLimits) {
-        self.wanted.send_replace(order);
+impl SharedWorkerLimits {
+    pub(crate) fn set_desired(&self, order: WorkerLimits) {
+        self.desired.send_replace(order);
     }
 
-    pub(crate) fn is_wanted(&self, order: WorkerLimits) -> bool {
-        *self.wanted.borrow() == order
+    pub(crate) fn is_desired(&self, order: WorkerLimits) -> bool {
+        *self.desired.borrow() == order
     }
 
     /// Returns the order in force. Whoever starts a worker holds it meanwhile.
     pub(crate) async fn lock(&self) -> MutexGuard<'_, WorkerLimits> {
-        self.in_force.lock().await
+        self.applied.lock().await
     }
 }
 
 /// Work on one order.
-pub(crate) struct Limiting {
+pub(crate) struct WorkerLimiter {
     pub(crate) group: GroupName,
     pub(crate) order: WorkerLimits,
-    pub(crate) limits: SharedLimits,
+    pub(crate) limits: SharedWorkerLimits,
     /// Units of adopted workers.
     pub(crate) adopted: Vec<String>,
     pub(crate) run_dir: PathBuf,
-    pub(crate) shim: ShimProgram,
+    pub(crate) shim: ShimCommand,
 }
 
-impl Limiting {
+impl WorkerLimiter {
     /// Returns once no forbidden worker runs; `None` if another order has come first.
-    pub(crate) async fn carry_out(&self) -> Option<()> {
-        let mut attempts = Attempts::new(&self.group, "stopping workers");
+    pub(crate) async fn apply(&self) -> Option<()> {
+        let mut retry = Retry::new(&self.group, "stopping workers");
         let mut systemd = systemd::runs_this_process().then(Systemd::default);
         let mut is_first = true;
         loop {
-            let mut in_force = self.limits.lock().await;
-            self.limits.is_wanted(self.order).then_some(())?;
+            let mut applied = self.limits.lock().await;
+            self.limits.is_desired(self.order).then_some(())?;
             let stopped =
                 self.step(systemd.as_mut(), is_first).await.map_err(|error| error.to_string());
             if stopped.is_ok() {
-                (*in_force, is_first) = (self.order, false);
+                (*applied, is_first) = (self.order, false);
             }
-            drop(in_force);
+            drop(applied);
             let stopped = match stopped {
                 Ok(true) => {
                     shim_workers::stop_forbidden(&self.run_dir, &self.group, &self.shim, self.order)
@@ -109,8 +109,8 @@ impl Limiting {
             };
             match stopped {
                 Ok(true) => return Some(()),
-                Ok(false) => tokio::time::sleep(LOOK_EVERY).await,
-                Err(error) => attempts.failed(&error).await,
+                Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(error) => retry.wait_after_failure(&error).await,
             }
         }
     }
@@ -123,43 +123,47 @@ impl Limiting {
     ) -> Result<bool, SystemdError> {
         let (dir, halts) =
             (self.run_dir.join(self.group.as_str()), self.order.maintenance.is_some());
-        let (was_halted, mark) = (is_halted(&dir), dir.join(MAINTENANCE));
+        let (was_halted, mark) = (is_halted(&dir), dir.join(MAINTENANCE_FILE));
         if halts {
-            put(Access::Private, &dir.join(RECORD), Some(HALTED))?;
+            write_or_remove(FileAccess::Private, &dir.join(WORKERS_RECORD), Some(HALTED))?;
         }
-        put(Access::Private, &dir.join(CLOSED_SITE), self.order.closes_site.then_some(""))?;
-        put(Access::Private, &mark, halts.then_some(""))?;
+        write_or_remove(
+            FileAccess::Private,
+            &dir.join(SITE_CLOSED_FILE),
+            self.order.closes_site.then_some(""),
+        )?;
+        write_or_remove(FileAccess::Private, &mark, halts.then_some(""))?;
         let Some(systemd) = systemd else { return Ok(true) };
-        put(
-            Access::Public,
-            &Path::new(SEATS).join(self.group.as_str()),
+        write_or_remove(
+            FileAccess::Public,
+            &Path::new(LEASE_DIR).join(self.group.as_str()),
             self.order.allows_once().then_some(""),
         )?;
 
         // A name that ends with a dash stands for all units that begin with it.
-        let prefix = generated_name(&self.group).replace(".service", ":worker-");
+        let prefix = generated_unit_name(&self.group).replace(".service", ":worker-");
         let text = format!(
             "# Written by baton for a maintenance.\n[Unit]\nConditionPathExists=!{}\n",
             mark.display()
         );
         for unit in self.adopted.iter().chain([&format!("{prefix}.service")]) {
-            let directory = Path::new(UNITS).join(format!("{unit}.d"));
-            put(Access::Public, &directory.join(DROP_IN), halts.then_some(&text))?;
+            let directory = Path::new(UNIT_DIR).join(format!("{unit}.d"));
+            write_or_remove(FileAccess::Public, &directory.join(DROP_IN), halts.then_some(&text))?;
             let _ = std::fs::remove_dir(directory); // only if it is empty
         }
         if is_first && (halts || was_halted) {
             systemd.reload().await?;
         }
-        let names = entries(Path::new(UNITS))
+        let names = entries(Path::new(UNIT_DIR))
             .filter_map(|file| Some(file.file_name()?.to_str()?.to_owned()));
         let written = names.filter(|name| name.starts_with(&prefix) && name.ends_with(".service"));
-        let mut have_ended = true;
+        let mut all_stopped = true;
         for unit in Vec::from_iter(written.chain(self.adopted.clone())) {
             if was_halted {
-                boot::release_unit(&unit);
+                boot::unblock_unit(&unit);
             }
             let is_once = || {
-                std::fs::read_to_string(Path::new(UNITS).join(&unit))
+                std::fs::read_to_string(Path::new(UNIT_DIR).join(&unit))
                     .is_ok_and(|text| text.contains(&once_lines(&self.group)))
             };
             if halts || (!self.order.allows_once() && is_once()) {
@@ -171,20 +175,24 @@ impl Limiting {
                         UnitState::Inactive | UnitState::Failed { .. }
                     )
                 {
-                    have_ended = false;
-                    systemd.order_stop(&unit).await?;
+                    all_stopped = false;
+                    systemd.request_stop(&unit).await?;
                 }
             }
         }
-        Ok(have_ended)
+        Ok(all_stopped)
     }
 }
 
 /// Gives a file this text, or deletes it.
-fn put(access: Access, file: &Path, text: Option<&str>) -> Result<(), SystemdError> {
+fn write_or_remove(
+    access: FileAccess,
+    file: &Path,
+    text: Option<&str>,
+) -> Result<(), SystemdError> {
     let changed = match text {
-        Some(text) if std::fs::read_to_string(file).is_ok_and(|present| present == text) => Ok(()),
-        Some(text) => access.directory(file.with_file_name("")).and_then(|()| {
+        Some(text) if std::fs::read_to_string(file).is_ok_and(|current| current == text) => Ok(()),
+        Some(text) => access.ensure_directory(file.with_file_name("")).and_then(|()| {
             write_atomically_with(access, file, text.as_bytes()).map_err(io::Error::other)
         }),
         None if file.exists() => std::fs::remove_file(file),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::directory::writable::{self, PREFIX};
-use super::kind::Start;
+use super::kind::StartMethod;
 use super::launch::{Launch, Launcher};
 use baton_host::config::UnitOrigin;
 use baton_host::user::Owner;
@@ -20,7 +20,7 @@ impl Launcher {
     fn writable_home(&self, launch: &Launch) -> PathBuf {
         match launch.kind.has_process() {
             true => launch.tree.with_file_name(format!("{PREFIX}{}", self.link())),
-            false => self.directory().writable_home(launch.release),
+            false => self.directory().writable_root(launch.release),
         }
     }
 
@@ -28,16 +28,16 @@ impl Launcher {
     pub(super) fn check_writable(&self, launch: &Launch) -> Result<(), String> {
         let (paths, unit) = (self.writable_paths(launch), &self.config.unit);
         let kept = unit.persist.iter().find(|kept| paths.iter().any(|path| kept.starts_with(path)));
-        let problem = match (kept, launch.kind.start(), &unit.origin) {
+        let problem = match (kept, launch.kind.start_method(), &unit.origin) {
             _ if paths.is_empty() => return Ok(()),
             (Some(kept), ..) => format!(
                 "covers {}, which `persist` in this server's node.toml names: name a directory beside that",
                 kept.display()
             ),
-            (_, Start::Shim, _) if launch.kind.has_process() => {
+            (_, StartMethod::Shim, _) if launch.kind.has_process() => {
                 "needs a daemon that systemd has started: systemctl start baton".to_owned()
             }
-            (_, Start::WrittenUnit, UnitOrigin::Generated { user: None })
+            (_, StartMethod::GeneratedUnit, UnitOrigin::Generated { user: None })
                 if !launch.kind.has_process() =>
             {
                 format!(
@@ -51,7 +51,7 @@ impl Launcher {
     }
 
     /// Makes the places that a release lacks, for `user`. Blocks.
-    pub(crate) fn provide_writable(
+    pub(crate) fn provision_writable(
         &self,
         launch: &Launch,
         user: Option<&str>,
@@ -63,12 +63,18 @@ impl Launcher {
         let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
         let provide = || {
             if !launch.kind.has_process() {
-                self.directory().claim()?;
+                self.directory().create_views_dir()?;
             }
-            let owner = user.filter(|it| !it.is_empty()).map(Owner::named).transpose()?;
+            let owner = user.filter(|it| !it.is_empty()).map(Owner::from_name).transpose()?;
             // The web server, which may have another user than PHP, reads the places of a release of files.
-            let directory = self.directory().limits().filter(|_| !launch.kind.has_process());
-            writable::provide(&home, &paths, (&launch.tree, &manifest), owner, directory)
+            let directory = self.directory().permissions().filter(|_| !launch.kind.has_process());
+            writable::create_backing_dirs(
+                &home,
+                &paths,
+                (&launch.tree, &manifest),
+                owner,
+                directory,
+            )
         };
         provide().map_err(|error| format!("{}: {error}", self.config.unit.directory.display()))
     }
@@ -79,7 +85,7 @@ impl Launcher {
         let line = |path: &PathBuf| {
             format!(
                 "BindPaths={}:{}\n",
-                writable::place(&home, path).display(),
+                writable::backing_dir(&home, path).display(),
                 directory.join(path).display()
             )
         };

@@ -6,9 +6,9 @@ use std::io::{self, BufReader, Read, Seek as _};
 use std::path::{Component, Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use baton_api::exit::Failed;
-use baton_api::view::bytes;
-use baton_files::access::{self, Access};
+use baton_api::exit::CommandError;
+use baton_api::view::format_bytes;
+use baton_files::access::{self, FileAccess};
 use tar::EntryType;
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An
@@ -29,66 +29,72 @@ const COMPRESSIONS: [(&[u8], &str); 4] =
 const MESSAGE_BYTES_MAX: u64 = 2_000;
 
 /// Format of an archive.
-pub struct Format {
+pub struct ArchiveFormat {
     /// End of the file's name.
-    ending: &'static str,
+    extension: &'static str,
     /// Program that the format needs, and its Debian package.
-    needs: Option<(&'static str, &'static str)>,
+    required_tool: Option<(&'static str, &'static str)>,
 }
 
-const fn format(ending: &'static str, program: &'static str, package: &'static str) -> Format {
-    Format { ending, needs: Some((program, package)) }
+const fn format(
+    ending: &'static str,
+    program: &'static str,
+    package: &'static str,
+) -> ArchiveFormat {
+    ArchiveFormat { extension: ending, required_tool: Some((program, package)) }
 }
 
-static FORMATS: [Format; 6] = [
+static FORMATS: [ArchiveFormat; 6] = [
     format(".tar.gz", "gzip", "gzip"),
     format(".tgz", "gzip", "gzip"),
     format(".tar.xz", "xz", "xz-utils"),
     format(".tar.zst", "zstd", "zstd"),
-    Format { ending: ".tar", needs: None },
+    ArchiveFormat { extension: ".tar", required_tool: None },
     format(".zip", BSDTAR, "libarchive-tools"),
 ];
 
 /// Program that turns a zip archive into a tar archive, so that all formats pass the same checks.
 const BSDTAR: &str = "bsdtar";
 
-impl Format {
+impl ArchiveFormat {
     /// Returns the format that a file's name tells, if its program is installed.
-    pub fn of(name: &str) -> Result<&'static Self, Failed> {
-        let Some(format) = FORMATS.iter().find(|format| name.ends_with(format.ending)) else {
-            let endings: Vec<_> = FORMATS.iter().map(|format| format.ending).collect();
-            let endings = endings.join(", ");
-            return Err(Failed::refused(format!("{name} is no archive; baton unpacks {endings}")));
+    pub fn from_file_name(name: &str) -> Result<&'static Self, CommandError> {
+        let Some(format) = FORMATS.iter().find(|format| name.ends_with(format.extension)) else {
+            let extensions: Vec<_> = FORMATS.iter().map(|format| format.extension).collect();
+            let extensions = extensions.join(", ");
+            return Err(CommandError::refused(format!(
+                "{name} is no archive; baton unpacks {extensions}"
+            )));
         };
-        let Some((program, package)) = format.needs else { return Ok(format) };
+        let Some((program, package)) = format.required_tool else { return Ok(format) };
         let version = Command::new(program).arg("--version").output();
         let text = format!("{name} cannot be unpacked without {program}: apt install {package}");
-        version.map(|_| format).map_err(|_| Failed::refused(text))
+        version.map(|_| format).map_err(|_| CommandError::refused(text))
     }
 }
 
 /// Archive whose list of files is checked.
-pub struct Archive {
+pub struct CheckedArchive {
     /// The archive itself, or a tar archive with the same files.
     tar: PathBuf,
     /// Size of the unpacked files.
     pub size_bytes: u64,
 }
 
-impl Archive {
+impl CheckedArchive {
     /// Checks the list of files. A zip archive is first written to a tar archive beside it.
-    pub fn open(path: &Path, format: &Format) -> Result<Self, Failed> {
-        let tar = match format.needs {
-            Some((BSDTAR, _)) => convert(path)?,
+    pub fn open(path: &Path, format: &ArchiveFormat) -> Result<Self, CommandError> {
+        let tar = match format.required_tool {
+            Some((BSDTAR, _)) => zip_to_tar(path)?,
             _ => path.to_owned(),
         };
-        let size_bytes = read(&tar, |it| check(it))?;
+        let size_bytes = read_decompressed(&tar, |it| check_entries(it))?;
         Ok(Self { tar, size_bytes })
     }
 
     /// Writes the files into an empty directory.
-    pub fn unpack(&self, into: &Path) -> Result<(), Failed> {
-        read(&self.tar, |input| {
+    pub fn unpack(&self, into: &Path) -> Result<(), CommandError> {
+        read_decompressed(&self.tar, |input| {
             // The owner, special mode bits and times of the archive mean nothing here.
             let mut archive = tar::Archive::new(input);
             archive.set_mask(0o022);
@@ -99,50 +105,53 @@ impl Archive {
 }
 
 /// Gives the bytes of a tar archive to a function, without their compression.
-fn read<T>(
+fn read_decompressed<T>(
     path: &Path,
-    with: impl FnOnce(&mut dyn Read) -> Result<T, Failed>,
-) -> Result<T, Failed> {
-    let failed = |error| Failed::error(format!("{}: {error}", path.display()));
+    with: impl FnOnce(&mut dyn Read) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
     let (mut file, mut first) = (File::open(path).map_err(failed)?, Vec::new());
     (&file).take(8).read_to_end(&mut first).and_then(|_| file.rewind()).map_err(failed)?;
     let Some((_, program)) = COMPRESSIONS.iter().find(|(start, _)| first.starts_with(start)) else {
         return with(&mut BufReader::new(file));
     };
-    let (mut child, messages) = start(Command::new(program).args(["-d", "-c"]).stdin(file))?;
-    let output = child.stdout.take().ok_or_else(|| Failed::error("a pipe is missing"))?;
+    let (mut child, messages) = spawn_tool(Command::new(program).args(["-d", "-c"]).stdin(file))?;
+    let output = child.stdout.take().ok_or_else(|| CommandError::error("a pipe is missing"))?;
     let mut output = BufReader::new(output).take(TAR_BYTES_MAX);
     // The program compares its checksum only at the end.
-    let result = with(&mut output)
-        .and_then(|it| io::copy(&mut output, &mut io::sink()).map(|_| it).map_err(unreadable));
+    let result = with(&mut output).and_then(|value| {
+        io::copy(&mut output, &mut io::sink()).map(|_| value).map_err(unreadable)
+    });
     drop(output);
-    let ended = ended(child, messages);
-    result.and_then(|it| ended.map(|()| it))
+    let exit_result = wait_for_tool(child, messages);
+    result.and_then(|value| exit_result.map(|()| value))
 }
 
 /// Writes the files of a zip archive to a tar archive, and returns its path.
-fn convert(zip: &Path) -> Result<PathBuf, Failed> {
+fn zip_to_tar(zip: &Path) -> Result<PathBuf, CommandError> {
     let to = zip.with_extension("tar");
     let source = format!("@{}", zip.display());
     let mut command = Command::new(BSDTAR);
     // Absolute names are kept, so that the check finds them.
     command.args(["--create", "--absolute-paths", "--format=pax", "--file=-", &source]);
-    let (mut child, messages) = start(command.stdin(Stdio::null()))?;
-    let written = Access::Private.file(&to).and_then(|mut file| match child.stdout.take() {
-        // The sizes that a zip archive states may be wrong, so the real one is limited.
-        Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
-        None => Ok(0),
-    });
-    let written = written.map_err(|error| Failed::error(format!("{}: {error}", to.display())))?;
-    let ended = ended(child, messages);
+    let (mut child, messages) = spawn_tool(command.stdin(Stdio::null()))?;
+    let written =
+        FileAccess::Private.create_file(&to).and_then(|mut file| match child.stdout.take() {
+            // The sizes that a zip archive states may be wrong, so the real one is limited.
+            Some(output) => io::copy(&mut output.take(UNPACKED_BYTES_MAX), &mut file),
+            None => Ok(0),
+        });
+    let written =
+        written.map_err(|error| CommandError::error(format!("{}: {error}", to.display())))?;
+    let exit_result = wait_for_tool(child, messages);
     if written == UNPACKED_BYTES_MAX {
         return Err(refused(&too_large()));
     }
-    ended.map(|()| to)
+    exit_result.map(|()| to)
 }
 
 /// Checks the list of files. Returns their size.
-fn check(input: impl Read) -> Result<u64, Failed> {
+fn check_entries(input: impl Read) -> Result<u64, CommandError> {
     let (mut archive, mut size) = (tar::Archive::new(input), 0_u64);
     for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
         let mut entry = entry.map_err(unreadable)?;
@@ -153,16 +162,16 @@ fn check(input: impl Read) -> Result<u64, Failed> {
         if count >= ENTRIES_MAX {
             return Err(refused(&format!("it has more than {ENTRIES_MAX} files")));
         }
-        if let Some(why) = fault(&mut entry).map_err(unreadable)? {
+        if let Some(reason) = rejection_reason(&mut entry).map_err(unreadable)? {
             let name = String::from_utf8_lossy(&entry.path_bytes()).escape_debug().to_string();
-            return Err(refused(&format!("{name} {why}")));
+            return Err(refused(&format!("{name} {reason}")));
         }
     }
     Ok(size)
 }
 
 /// Says why an entry is not to be unpacked.
-fn fault(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static str>> {
+fn rejection_reason(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static str>> {
     use EntryType::{Continuous, Directory, GNUSparse, Link, Regular, Symlink};
     let kind = entry.header().entry_type();
     // `git archive` begins with such a comment.
@@ -172,12 +181,12 @@ fn fault(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static st
     let leads_out = entry
         .path()?
         .components()
-        .any(|it| !matches!(it, Component::Normal(_) | Component::CurDir));
+        .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir));
     let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
     Ok(match kind {
         _ if leads_out => Some("leads out of the directory"),
         // The library would take the map of the holes for the content.
-        _ if extensions.any(|it| it.key_bytes().starts_with(b"GNU.sparse.")) => Some(
+        _ if extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse.")) => Some(
             "is a sparse file in the format pax. Make the archive with --format=gnu, or without --sparse",
         ),
         Regular | Continuous | GNUSparse | Directory | Symlink | Link => None,
@@ -185,42 +194,44 @@ fn fault(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<&'static st
     })
 }
 
-fn unreadable(error: io::Error) -> Failed {
+fn unreadable(error: io::Error) -> CommandError {
     let cause = std::error::Error::source(&error).map(|it| format!(": {it}")).unwrap_or_default();
-    let why = format!("{error}{cause}").replace(char::is_control, "?");
+    let reason = format!("{error}{cause}").replace(char::is_control, "?");
     // The library has no kind of error for these.
-    let is_cut = why.contains("EOF") || why.contains("entire block");
-    let hint = if is_cut { ". The file ends too early, or is no tar archive" } else { "" };
-    Failed::refused(format!("the archive cannot be unpacked: {why}{hint}"))
+    let is_truncated = reason.contains("EOF") || reason.contains("entire block");
+    let hint = if is_truncated { ". The file ends too early, or is no tar archive" } else { "" };
+    CommandError::refused(format!("the archive cannot be unpacked: {reason}{hint}"))
 }
 
-fn refused(why: &str) -> Failed {
-    Failed::refused(format!("the archive is refused: {why}; nothing was changed"))
+fn refused(reason: &str) -> CommandError {
+    CommandError::refused(format!("the archive is refused: {reason}; nothing was changed"))
 }
 
 fn too_large() -> String {
-    format!("its files have more than {}", bytes(UNPACKED_BYTES_MAX))
+    format!("its files have more than {}", format_bytes(UNPACKED_BYTES_MAX))
 }
 
 /// Starts a program whose messages go to a file: an archive can cause more than a pipe holds.
-fn start(command: &mut Command) -> Result<(Child, File), Failed> {
-    let messages = access::unnamed_file().map_err(Failed::error)?;
-    let copy = messages.try_clone().map_err(Failed::error)?;
+fn spawn_tool(command: &mut Command) -> Result<(Child, File), CommandError> {
+    let messages = access::unnamed_file().map_err(CommandError::error)?;
+    let copy = messages.try_clone().map_err(CommandError::error)?;
     let child = command.stdout(Stdio::piped()).stderr(copy).spawn();
     let name = command.get_program().display().to_string();
-    child.map(|child| (child, messages)).map_err(|error| Failed::error(format!("{name}: {error}")))
+    child
+        .map(|child| (child, messages))
+        .map_err(|error| CommandError::error(format!("{name}: {error}")))
 }
 
 /// Waits for the end of a program. Its first messages are the error.
-fn ended(mut child: Child, mut messages: File) -> Result<(), Failed> {
-    if child.wait().map_err(Failed::error)?.success() {
+fn wait_for_tool(mut child: Child, mut messages: File) -> Result<(), CommandError> {
+    if child.wait().map_err(CommandError::error)?.success() {
         return Ok(());
     }
     let mut text = Vec::new();
-    messages.rewind().map_err(Failed::error)?;
-    messages.take(MESSAGE_BYTES_MAX).read_to_end(&mut text).map_err(Failed::error)?;
+    messages.rewind().map_err(CommandError::error)?;
+    messages.take(MESSAGE_BYTES_MAX).read_to_end(&mut text).map_err(CommandError::error)?;
     let text = String::from_utf8_lossy(&text);
-    Err(Failed::refused(format!("the archive cannot be unpacked: {}", text.trim())))
+    Err(CommandError::refused(format!("the archive cannot be unpacked: {}", text.trim())))
 }
 
 #[cfg(test)]
@@ -241,23 +252,24 @@ mod tests {
 
     #[test]
     fn only_files_directories_and_links_below_the_directory_are_unpacked() {
-        let checked =
-            |kind, name, size| check(entry(kind, name, size).as_slice()).map_err(|it| it.message);
+        let checked = |kind, name, size| {
+            check_entries(entry(kind, name, size).as_slice()).map_err(|it| it.message)
+        };
         assert_eq!(checked(EntryType::Regular, "./a/..c/d..", 0), Ok(0));
         assert_eq!(checked(EntryType::Symlink, "a/latest", 0), Ok(0));
-        for (kind, name, size, why) in [
+        for (kind, name, size, reason) in [
             (EntryType::Regular, "../evil", 0, "leads out"),
             (EntryType::Regular, "a/../../evil", 0, "leads out"),
             (EntryType::Regular, "/etc/passwd", 0, "leads out"),
             (EntryType::Char, "null", 0, "neither a file"),
             (EntryType::Regular, "large", UNPACKED_BYTES_MAX + 1, "16.0 GiB"),
         ] {
-            assert!(checked(kind, name, size).unwrap_err().contains(why), "{name}");
+            assert!(checked(kind, name, size).unwrap_err().contains(reason), "{name}");
         }
     }
 
     #[test]
-    fn an_archive_of_tar_arrives_whole_or_is_refused() {
+    fn tar_archive_is_unpacked_completely_or_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let unpacked = |script: &str| {
             let script = format!("rm -rf in out && mkdir in out && cd in && {script}");
@@ -269,13 +281,16 @@ mod tests {
                     .unwrap()
                     .success()
             );
-            let archive = Archive::open(&dir.path().join("a.tar"), Format::of(".tar")?)?;
+            let archive = CheckedArchive::open(
+                &dir.path().join("a.tar"),
+                ArchiveFormat::from_file_name(".tar")?,
+            )?;
             archive.unpack(&dir.path().join("out"))
         };
         unpacked("mkdir d && echo one >d/a && chmod 4777 d/a && ln d/a b && ln -s d/a c && tar -czf ../a.tar .").unwrap();
         let out = dir.path().join("out");
         assert_eq!(
-            ["b", "c"].map(|it| std::fs::read_to_string(out.join(it)).unwrap()),
+            ["b", "c"].map(|name| std::fs::read_to_string(out.join(name)).unwrap()),
             ["one\n"; 2]
         );
         assert_eq!(out.join("d/a").metadata().unwrap().permissions().mode() & 0o7777, 0o755);

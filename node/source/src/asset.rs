@@ -3,21 +3,21 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::CHECKOUTS;
-use super::archive::{Archive, Format};
+use super::CHECKOUTS_DIR;
+use super::archive::{ArchiveFormat, CheckedArchive};
 use super::checksum::Checksum;
 use super::git::{Checkout, Repository, version_of};
 use super::github::release::Asset;
-use super::github::{self, Github};
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
-use baton_api::view::bytes;
-use baton_files::access::Access;
+use super::github::{self, GithubClient};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::view::format_bytes;
+use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
 
 /// Asset of a GitHub release, if one is named.
 #[derive(Clone, Debug, Default)]
-pub struct AssetChoice {
+pub struct AssetOptions {
     /// Name of the archive, in which `*` stands for any characters.
     pub asset: Option<String>,
     /// SHA-256 of the asset, instead of the one that GitHub states.
@@ -28,54 +28,56 @@ pub struct AssetChoice {
     pub api: Option<String>,
 }
 
-impl AssetChoice {
+impl AssetOptions {
     /// Adds the token from the file to a repository.
-    pub fn authorize(&self, repository: Repository) -> Result<Repository, Failed> {
+    pub fn authorize(&self, repository: Repository) -> Result<Repository, CommandError> {
         repository.with_token(self.token_file.as_deref())
     }
 
     /// Returns the client for the API of a repository.
-    pub fn github(&self, repository: &Repository) -> Result<Github, Failed> {
-        Github::of(repository, self.api.as_deref().unwrap_or(github::API))
+    pub fn github(&self, repository: &Repository) -> Result<GithubClient, CommandError> {
+        GithubClient::new(repository, self.api.as_deref().unwrap_or(github::DEFAULT_API_URL))
     }
 
     /// Refuses an asset of anything but a repository.
-    pub fn refuse_for(&self, what: &str) -> Result<(), Failed> {
-        let text = || format!("{what} has no assets; name a release: github:OWNER/REPOSITORY@TAG");
-        self.asset.as_ref().map_or(Ok(()), |_| Err(Failed::refused(text())))
+    pub fn ensure_no_asset(&self, source: &str) -> Result<(), CommandError> {
+        let text =
+            || format!("{source} has no assets; name a release: github:OWNER/REPOSITORY@TAG");
+        self.asset.as_ref().map_or(Ok(()), |_| Err(CommandError::refused(text())))
     }
 
     /// Downloads the asset `name` of a release, and unpacks it below an empty directory. Returns the path of its files.
     pub fn fetch(
         &self,
-        caller: &Caller,
+        context: &ClientContext,
         repository: &Repository,
         name: &str,
         directory: &Path,
-    ) -> Result<(PathBuf, Checkout), Failed> {
+    ) -> Result<(PathBuf, Checkout), CommandError> {
         let github = self.github(repository)?;
         let release = github.release(repository.reference())?;
         let asset = release.asset(name)?;
-        let (format, expected) = (Format::of(&asset.name)?, self.checksum(asset)?);
+        let (format, expected) =
+            (ArchiveFormat::from_file_name(&asset.name)?, self.checksum(asset)?);
         let origin = github.commit_of(&release.tag, repository.address())?;
         let version = version_of(Some(&release.tag), &origin)?;
-        caller.tell(|| {
-            let (name, size, tag) = (&asset.name, bytes(asset.size), &release.tag);
+        context.print_progress(|| {
+            let (name, size, tag) = (&asset.name, format_bytes(asset.size), &release.tag);
             format!("downloading {name} ({size}) of release {tag}")
         });
         let archive = directory.join("archive");
-        download(caller, &github, asset, &archive)?;
-        check(&archive, &asset.name, expected)?;
+        download(context, &github, asset, &archive)?;
+        verify_checksum(&archive, &asset.name, expected)?;
         let files = unpack(&archive, format)?;
-        caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
+        context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         Ok((files, Checkout { origin, version, warning: None }))
     }
 
-    fn checksum(&self, asset: &Asset) -> Result<Checksum, Failed> {
+    fn checksum(&self, asset: &Asset) -> Result<Checksum, CommandError> {
         let stated = || asset.digest.as_deref().and_then(|digest| digest.parse().ok());
         self.sha256.or_else(stated).ok_or_else(|| {
             let name = &asset.name;
-            Failed::refused(format!(
+            CommandError::refused(format!(
                 "GitHub states no SHA-256 for {name}, as for assets from before June 2025; upload it again, or add --sha256 with the \
                  digits that your build shows for: sha256sum {name}"
             ))
@@ -83,47 +85,53 @@ impl AssetChoice {
     }
 }
 
-fn download(caller: &Caller, github: &Github, asset: &Asset, to: &Path) -> Result<(), Failed> {
-    check_room(asset.size)?;
-    let meter = caller.console.meter();
-    let mut progress =
-        |size| meter.iter().for_each(|it| it.show(size, asset.size, "bytes downloaded"));
+fn download(
+    context: &ClientContext,
+    github: &GithubClient,
+    asset: &Asset,
+    to: &Path,
+) -> Result<(), CommandError> {
+    check_disk_space(asset.size)?;
+    let meter = context.console.progress_bar();
+    let mut progress = |size| {
+        meter.iter().for_each(|meter_line| meter_line.show(size, asset.size, "bytes downloaded"))
+    };
     Ok(github.download_asset(asset, to, &mut progress)?)
 }
 
 /// Refuses a file with another checksum.
-fn check(file: &Path, name: &str, expected: Checksum) -> Result<(), Failed> {
-    let found = Checksum::of(file).map_err(Failed::error)?;
+fn verify_checksum(file: &Path, name: &str, expected: Checksum) -> Result<(), CommandError> {
+    let actual = Checksum::of_file(file).map_err(CommandError::error)?;
     let text =
-        || format!("{name} has the SHA-256 {found} instead of {expected}; nothing was changed");
-    (found == expected).then_some(()).ok_or_else(|| Failed::refused(text()))
+        || format!("{name} has the SHA-256 {actual} instead of {expected}; nothing was changed");
+    (actual == expected).then_some(()).ok_or_else(|| CommandError::refused(text()))
 }
 
 /// Unpacks an archive beside it, and returns the directory that is to be released.
-fn unpack(archive: &Path, format: &Format) -> Result<PathBuf, Failed> {
+fn unpack(archive: &Path, format: &ArchiveFormat) -> Result<PathBuf, CommandError> {
     let files = archive.with_file_name("files");
-    Access::Public.new_directory(&files).map_err(Failed::error)?;
-    let archive = Archive::open(archive, format)?;
-    check_room(archive.size_bytes)?;
+    FileAccess::Public.create_new_directory(&files).map_err(CommandError::error)?;
+    let archive = CheckedArchive::open(archive, format)?;
+    check_disk_space(archive.size_bytes)?;
     archive.unpack(&files)?;
-    top_of(files).map_err(Failed::error)
+    release_root(files).map_err(CommandError::error)
 }
 
 /// Refuses files for which the disk has no room.
-fn check_room(needed: u64) -> Result<(), Failed> {
-    let disk = rustix::fs::statvfs(CHECKOUTS).map_err(Failed::error)?;
+fn check_disk_space(needed: u64) -> Result<(), CommandError> {
+    let disk = rustix::fs::statvfs(CHECKOUTS_DIR).map_err(CommandError::error)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if needed <= free {
         return Ok(());
     }
-    let (needed, free) = (bytes(needed), bytes(free));
-    Err(Failed::refused(format!(
-        "the disk is full: {needed} are needed in {CHECKOUTS}, and {free} are free; nothing was changed"
+    let (needed, free) = (format_bytes(needed), format_bytes(free));
+    Err(CommandError::refused(format!(
+        "the disk is full: {needed} are needed in {CHECKOUTS_DIR}, and {free} are free; nothing was changed"
     )))
 }
 
 /// Returns the only directory in `files` if `baton.toml` is there, and else `files` itself.
-fn top_of(files: PathBuf) -> io::Result<PathBuf> {
+fn release_root(files: PathBuf) -> io::Result<PathBuf> {
     let mut entries = std::fs::read_dir(&files)?;
     let (first, second) = (entries.next().transpose()?, entries.next());
     let only = first.filter(|_| second.is_none());

@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use baton_api::exit::Failed;
-use baton_files::access::{self, Access};
+use baton_api::exit::CommandError;
+use baton_files::access::{self, FileAccess};
 
 /// Place of the directories.
-pub const CHECKOUTS: &str = "/var/tmp";
+pub const CHECKOUTS_DIR: &str = "/var/tmp";
 
 const PREFIX: &str = "baton-checkout-";
 
 /// Time for which a directory stays without a lock, because its command may be about to take that.
-const LOCKED_WITHIN: Duration = Duration::from_secs(10);
+const LOCK_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The same for a directory of version 0.4.0 or older, whose commands take no lock.
-const OLDER_COMMAND_ENDS_WITHIN: Duration = Duration::from_secs(24 * 3600);
+const LEGACY_GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Directory that vanishes when it is dropped.
 #[derive(Debug)]
-pub struct Temporary {
+pub struct CheckoutDir {
     directory: TempDir,
     _lock: File,
 }
 
-impl Temporary {
+impl CheckoutDir {
     /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         self.directory.path()
@@ -38,18 +38,18 @@ impl Temporary {
 }
 
 /// Makes a directory, and deletes those that earlier commands have left.
-pub fn temporary_directory() -> Result<Temporary, Failed> {
+pub fn temporary_directory() -> Result<CheckoutDir, CommandError> {
     delete_abandoned();
-    let made = access::temporary_directory(CHECKOUTS, PREFIX).and_then(|directory| {
+    let made = access::temporary_directory(CHECKOUTS_DIR, PREFIX).and_then(|directory| {
         let lock = File::open(&directory)?;
-        lock.lock().map(|()| Temporary { directory, _lock: lock })
+        lock.lock().map(|()| CheckoutDir { directory, _lock: lock })
     });
-    made.map_err(|error| Failed::refused(format!("{CHECKOUTS}: {error}")))
+    made.map_err(|error| CommandError::refused(format!("{CHECKOUTS_DIR}: {error}")))
 }
 
 /// Deletes the directories of this user that no command has any more. Blocks.
 pub fn delete_abandoned() {
-    for entry in fs::read_dir(CHECKOUTS).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(CHECKOUTS_DIR).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
             // Another command may do the same.
             let _ = baton_files::remove::tree(entry.path());
@@ -58,11 +58,15 @@ pub fn delete_abandoned() {
 }
 
 fn is_abandoned(path: &Path) -> bool {
-    let own = |it: &fs::Metadata| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw();
-    let Some(found) = path.symlink_metadata().ok().filter(own) else { return false };
-    let is_private = found.mode() & 0o777 == Access::Private.directory_mode();
-    let stays_for = if is_private { LOCKED_WITHIN } else { OLDER_COMMAND_ENDS_WITHIN };
-    found.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= stays_for))
+    let is_our_directory = |metadata: &fs::Metadata| {
+        metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw()
+    };
+    let Some(metadata) = path.symlink_metadata().ok().filter(is_our_directory) else {
+        return false;
+    };
+    let is_private = metadata.mode() & 0o777 == FileAccess::Private.directory_mode();
+    let grace_period = if is_private { LOCK_GRACE_PERIOD } else { LEGACY_GRACE_PERIOD };
+    metadata.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= grace_period))
         && File::open(path).is_ok_and(|it| it.try_lock().is_ok())
 }
 
@@ -73,12 +77,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_of_a_killed_command_is_deleted_and_that_of_a_living_one_stays() {
-        let (living, Temporary { directory, _lock: lock }) =
+    fn abandoned_directory_is_deleted_and_locked_one_is_kept() {
+        let (living, CheckoutDir { directory, _lock: lock }) =
             (temporary_directory().unwrap(), temporary_directory().unwrap());
         drop(lock);
         for path in [living.path(), directory.path()] {
-            File::open(path).unwrap().set_modified(SystemTime::now() - 2 * LOCKED_WITHIN).unwrap();
+            File::open(path)
+                .unwrap()
+                .set_modified(SystemTime::now() - 2 * LOCK_GRACE_PERIOD)
+                .unwrap();
         }
         delete_abandoned();
         assert!(living.path().exists() && !directory.path().exists());

@@ -18,7 +18,7 @@ pub struct Checksum([u8; 32]);
 
 impl Checksum {
     /// Returns the checksum of a file.
-    pub fn of(path: &Path) -> io::Result<Self> {
+    pub fn of_file(path: &Path) -> io::Result<Self> {
         let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
@@ -58,11 +58,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_are_those_of_sha256sum() {
+    fn checksum_matches_sha256sum() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "abc").unwrap();
         let known = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";
-        assert_eq!(Checksum::of(file.path()).unwrap(), known.parse().unwrap());
+        assert_eq!(Checksum::of_file(file.path()).unwrap(), known.parse().unwrap());
         assert_eq!(format!("sha256:{}", known.to_lowercase()).parse(), known.parse::<Checksum>());
         assert!("ba78".parse::<Checksum>().is_err());
     }

@@ -3,30 +3,31 @@
 use baton_release::origin::Origin;
 
 use super::git::without_credentials;
-use baton_api::caller::person;
+use baton_api::context::user_name;
 
 /// Variables with the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
-const COMMIT: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"];
+const COMMIT_VARIABLES: [&str; 4] = ["GITHUB_SHA", "CI_COMMIT_SHA", "CIRCLE_SHA1", "GIT_COMMIT"];
 
 /// Variables with the address of the repository.
-const REPOSITORY: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_URL", "GIT_URL"];
+const REPOSITORY_VARIABLES: [&str; 3] = ["CI_PROJECT_URL", "CIRCLE_REPOSITORY_URL", "GIT_URL"];
 
 /// Returns the commit that this job builds; `None` outside of a CI system.
 pub fn origin() -> Option<Origin> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let is_id =
-        |it: &String| matches!(it.len(), 40 | 64) && it.bytes().all(|it| it.is_ascii_hexdigit());
-    let commit = COMMIT.into_iter().filter_map(variable).find(is_id)?.to_lowercase();
+    let is_id = |value: &String| {
+        matches!(value.len(), 40 | 64) && value.bytes().all(|it| it.is_ascii_hexdigit())
+    };
+    let commit = COMMIT_VARIABLES.into_iter().filter_map(variable).find(is_id)?.to_lowercase();
     let on_github =
         || Some(format!("{}/{}", variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?));
-    let repository = REPOSITORY.into_iter().find_map(variable).or_else(on_github);
+    let repository = REPOSITORY_VARIABLES.into_iter().find_map(variable).or_else(on_github);
     // Only GitLab names the author, as `Name <address>`. The others name the person who has started the job.
     let author =
         variable("CI_COMMIT_AUTHOR").and_then(|it| Some(it.split_once(" <")?.0.to_owned()));
     Some(Origin {
         repository: repository.as_deref().map(without_credentials),
         commit,
-        author: author.unwrap_or_else(person),
+        author: author.unwrap_or_else(user_name),
         is_modified: false,
     })
 }

@@ -7,10 +7,10 @@ use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::is_package_name;
 use serde_json::Value;
 
-use crate::project::{Project, is_in};
+use crate::project::{Project, satisfies_range};
 
 /// Extensions that come with each PHP of Debian.
-const BUILT_IN: &str = "calendar core ctype date exif ffi fileinfo filter ftp gettext hash iconv json libxml openssl pcntl pcre pdo phar posix \
+const BUILT_IN_EXTENSIONS: &str = "calendar core ctype date exif ffi fileinfo filter ftp gettext hash iconv json libxml openssl pcntl pcre pdo phar posix \
     random readline reflection session shmop sockets sodium spl standard sysvmsg sysvsem sysvshm tokenizer zlib zend-opcache opcache";
 
 /// Debian's packages that have extensions with other names than their own.
@@ -23,21 +23,22 @@ const PACKAGES: [(&str, &str); 4] = [
 
 /// Needs of a project.
 #[derive(Debug, Default)]
-pub struct Platform {
+pub struct PhpRequirements {
     /// Range of the versions of PHP.
     pub php: Option<String>,
     /// Debian's packages with the extensions.
     pub packages: BTreeSet<String>,
 }
 
-impl Platform {
+impl PhpRequirements {
     /// Reads the needs of the project in a directory. They are empty if it has no such file.
-    pub fn of(directory: &Path) -> Self {
-        let file = Project::alone(directory).values("composer.json");
+    pub fn read(directory: &Path) -> Self {
+        let file = Project::standalone(directory).read_structured("composer.json");
         let required = file.get("require").and_then(Value::as_object).into_iter().flatten();
         let extensions = required.filter_map(|(name, _)| name.strip_prefix("ext-"));
         let has = |list: &str, name: &str| list.split_whitespace().any(|entry| entry == name);
-        let packages = extensions.map(str::to_ascii_lowercase).filter(|name| !has(BUILT_IN, name));
+        let packages =
+            extensions.map(str::to_ascii_lowercase).filter(|name| !has(BUILT_IN_EXTENSIONS, name));
         let packages = packages.map(|name| {
             let package = PACKAGES.iter().find(|(_, list)| has(list, &name));
             format!("php-{}", package.map_or(name.as_str(), |(package, _)| package))
@@ -52,6 +53,6 @@ impl Platform {
     /// Returns whether the project runs with a version such as `8.2`.
     pub fn accepts(&self, version: &str) -> bool {
         // In Composer, `~8.1` also allows 8.2, as `~>` does in Bundler.
-        self.php.as_ref().is_none_or(|range| is_in(version, &range.replace('~', "~>")))
+        self.php.as_ref().is_none_or(|range| satisfies_range(version, &range.replace('~', "~>")))
     }
 }

@@ -7,77 +7,79 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::git;
-use baton_api::exit::Failed;
-use baton_api::text::{self, first_of};
+use baton_api::exit::CommandError;
+use baton_api::text::{self, list_first_paths};
 use baton_files::exclusions::Exclusions;
 use baton_files::parallel;
-use baton_files::walk::{FINDER_FILE, HISTORY};
+use baton_files::walk::{FINDER_FILE, GIT_DIR};
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
-const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
-const POINTER_BYTES: std::ops::Range<u64> = 120..200;
+const LFS_POINTER_PREFIX: &[u8] = b"version https://git-lfs.github.com/spec/v1";
+const LFS_POINTER_BYTES: std::ops::Range<u64> = 120..200;
 
 /// Entries of a directory that are looked at. No release has more.
 const ENTRIES_MAX: usize = 1_000_000;
 
 /// Paths that a message names.
-const NAMED_MAX: usize = 3;
+const LISTED_PATHS_MAX: usize = 3;
 
 /// Endings of files that show which variables to set, and hold no values.
-const TEMPLATES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
+const TEMPLATE_SUFFIXES: [&str; 5] = ["example", "sample", "template", "dist", "defaults"];
 
 /// Directories with other people's packages. Their `.env` files hold no secrets of this project, and their pointers are none
 /// that its checkout could fetch.
-const PACKAGES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
+const VENDOR_DIRECTORIES: [&str; 3] = ["node_modules", "vendor", "site-packages"];
 
 /// Paths below a directory, by what they mean for its release.
 #[derive(Debug, Default)]
-pub struct Contents {
-    settings: Vec<PathBuf>,
-    histories: Vec<PathBuf>,
+pub struct DirectoryScan {
+    env_files: Vec<PathBuf>,
+    nested_git_dirs: Vec<PathBuf>,
     pub(super) excluded: Vec<PathBuf>,
     /// Files of the release.
     pub files: Vec<PathBuf>,
 }
 
-impl Contents {
+impl DirectoryScan {
     /// Looks through a directory. Packing names a path that cannot be read and a wrong pattern, so this skips them.
-    pub fn of(directory: &Path) -> Self {
-        Self::without(directory, &Exclusions::of(directory).unwrap_or_default())
+    pub fn new(directory: &Path) -> Self {
+        Self::with_exclusions(directory, &Exclusions::load(directory).unwrap_or_default())
     }
 
-    /// Like [`Self::of`], whatever a `baton.toml` there excludes.
-    pub fn all_of(directory: &Path) -> Self {
-        Self::without(directory, &Exclusions::default())
+    /// Like [`Self::new`], whatever a `baton.toml` there excludes.
+    pub fn ignoring_exclusions(directory: &Path) -> Self {
+        Self::with_exclusions(directory, &Exclusions::default())
     }
 
-    fn without(directory: &Path, exclusions: &Exclusions) -> Self {
+    fn with_exclusions(directory: &Path, exclusions: &Exclusions) -> Self {
         let count = AtomicUsize::new(0);
-        let parts = parallel::descend(PathBuf::new(), |parent| {
-            let (mut found, mut open) = (Self::default(), Vec::new());
+        let parts = parallel::walk_breadth_first(PathBuf::new(), |parent| {
+            let (mut found, mut subdirectories) = (Self::default(), Vec::new());
             let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
             for entry in entries.take_while(|_| count.fetch_add(1, Ordering::Relaxed) < ENTRIES_MAX)
             {
                 let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
                     continue;
                 };
-                if entry.file_name() == HISTORY {
-                    found.histories.extend((path != Path::new(HISTORY)).then_some(path));
-                } else if exclusions.covers(&path, kind.is_dir()) {
+                if entry.file_name() == GIT_DIR {
+                    found.nested_git_dirs.extend((path != Path::new(GIT_DIR)).then_some(path));
+                } else if exclusions.excludes(&path, kind.is_dir()) {
                     found.excluded.push(if kind.is_dir() { path.join("") } else { path });
                 } else if kind.is_dir() {
-                    open.push(path);
+                    subdirectories.push(path);
                 } else if kind.is_file() && entry.file_name() != FINDER_FILE {
-                    found.settings.extend(holds_settings(&path).then(|| path.clone()));
+                    found.env_files.extend(is_env_file(&path).then(|| path.clone()));
                     found.files.push(path);
                 }
             }
-            Ok::<_, ()>((open, found))
+            Ok::<_, ()>((subdirectories, found))
         });
         let mut all = Self::default();
-        for Self { settings, histories, excluded, files } in parts.unwrap_or_default() {
-            all.settings.extend(settings);
-            all.histories.extend(histories);
+        for Self { env_files: settings, nested_git_dirs: histories, excluded, files } in
+            parts.unwrap_or_default()
+        {
+            all.env_files.extend(settings);
+            all.nested_git_dirs.extend(histories);
             all.excluded.extend(excluded);
             all.files.extend(files);
         }
@@ -85,73 +87,81 @@ impl Contents {
     }
 
     /// Returns the pointers of Git LFS among the files of the `directory`. This looks at each file.
-    pub fn pointers(&self, directory: &Path) -> Vec<PathBuf> {
-        let pointer =
-            |it: &PathBuf| Ok::<_, ()>(is_pointer(&directory.join(it)).then(|| it.clone()));
+    pub fn lfs_pointers(&self, directory: &Path) -> Vec<PathBuf> {
+        let pointer = |path: &PathBuf| {
+            Ok::<_, ()>(is_lfs_pointer(&directory.join(path)).then(|| path.clone()))
+        };
         parallel::map_items(&self.files, pointer).into_iter().flatten().flatten().collect()
     }
 
     /// Names the paths that `exclude` leaves out, if there are any. Those at the top come first.
-    pub fn left_out(&self) -> Option<String> {
-        (!self.excluded.is_empty()).then(|| format!("left out: {}", text::named(&self.excluded)))
+    pub fn exclusion_summary(&self) -> Option<String> {
+        (!self.excluded.is_empty())
+            .then(|| format!("left out: {}", text::list_paths(&self.excluded)))
     }
 }
 
 /// Returns the files like `.env` in the `copy` of a `project` that git does not track, and that the release would not have.
 pub(super) fn excluded_secrets(project: &Path, copy: &Path) -> Vec<PathBuf> {
-    let (exclusions, mut found) =
-        (Exclusions::of(copy).unwrap_or_default(), Contents::all_of(copy).settings);
-    found.retain(|path| exclusions.covers_file(path) && !git::is_tracked(project, path));
+    let (exclusions, mut found) = (
+        Exclusions::load(copy).unwrap_or_default(),
+        DirectoryScan::ignoring_exclusions(copy).env_files,
+    );
+    found.retain(|path| exclusions.excludes_file(path) && !git::is_tracked(project, path));
     found
 }
 
-fn is_pointer(file: &Path) -> bool {
-    let mut start = [0; POINTER.len()];
-    file.symlink_metadata().is_ok_and(|file| POINTER_BYTES.contains(&file.len()))
+fn is_lfs_pointer(file: &Path) -> bool {
+    let mut start = [0; LFS_POINTER_PREFIX.len()];
+    file.symlink_metadata().is_ok_and(|file| LFS_POINTER_BYTES.contains(&file.len()))
         && fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok()
-        && start == POINTER
+        && start == LFS_POINTER_PREFIX
 }
 
 /// Recognizes `.env`, `.env.production` and `production.env`.
-fn holds_settings(path: &Path) -> bool {
+fn is_env_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     (name.ends_with(".env") || name.starts_with(".env."))
-        && !name.split('.').any(|part| TEMPLATES.contains(&part))
-        && !is_in_package(path)
+        && !name.split('.').any(|part| TEMPLATE_SUFFIXES.contains(&part))
+        && !is_vendored(path)
 }
 
-fn is_in_package(path: &Path) -> bool {
-    path.iter().any(|part| PACKAGES.iter().any(|it| part == *it))
+fn is_vendored(path: &Path) -> bool {
+    path.iter().any(|part| VENDOR_DIRECTORIES.iter().any(|it| part == *it))
 }
 
 /// Returns the warnings about a directory that is to be released as it is.
 ///
 /// # Errors
 /// The directory has pointers of Git LFS in place of files.
-pub fn check(directory: &Path) -> Result<Vec<String>, Failed> {
-    let contents = Contents::of(directory);
-    let pointers = contents.pointers(directory);
-    let Contents { mut settings, histories, .. } = contents;
-    let (foreign, own): (Vec<_>, _) = pointers.into_iter().partition(|path| is_in_package(path));
-    let (missing, plain) = git::split_by_lfs(directory, own);
+pub fn check(directory: &Path) -> Result<Vec<String>, CommandError> {
+    let contents = DirectoryScan::new(directory);
+    let pointers = contents.lfs_pointers(directory);
+    let DirectoryScan { env_files: mut settings, nested_git_dirs: histories, .. } = contents;
+    let (vendored, unvendored): (Vec<_>, _) =
+        pointers.into_iter().partition(|path| is_vendored(path));
+    let (missing, plain) = git::split_by_lfs(directory, unvendored);
     if !missing.is_empty() {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "the directory has pointers of Git LFS in place of the real files: {}. Run git lfs pull in the checkout, and build again. In GitHub Actions, give \
              actions/checkout the input lfs: true",
-            named(&missing)
+            summarize_paths(&missing)
         )));
     }
     settings.retain(|path| !git::is_tracked(directory, path));
-    let mut warnings = Vec::from_iter(pointer_warning(&[plain, foreign].concat()));
+    let mut warnings = Vec::from_iter(pointer_warning(&[plain, vendored].concat()));
     if !settings.is_empty() {
         warnings.push(format!(
             "the release contains {}, which git does not track. Every server of the mesh gets these files, and the service may \
              serve them. If they hold secrets, add them to `exclude` in baton.toml, and give them to the group: baton env import",
-            named(&settings)
+            summarize_paths(&settings)
         ));
     }
     if !histories.is_empty() {
-        warnings.push(format!("the release leaves out the data of git: {}", named(&histories)));
+        warnings.push(format!(
+            "the release leaves out the data of git: {}",
+            summarize_paths(&histories)
+        ));
     }
     Ok(warnings)
 }
@@ -161,14 +171,14 @@ pub fn pointer_warning(pointers: &[PathBuf]) -> Option<String> {
     (!pointers.is_empty()).then(|| {
         format!(
             "the release contains pointers of Git LFS, and not their files: {}",
-            named(pointers)
+            summarize_paths(pointers)
         )
     })
 }
 
 /// Names the first paths, and counts the others.
-pub fn named(paths: &[PathBuf]) -> String {
+pub fn summarize_paths(paths: &[PathBuf]) -> String {
     let mut paths = paths.to_vec();
     paths.sort();
-    first_of(&paths, NAMED_MAX)
+    list_first_paths(&paths, LISTED_PATHS_MAX)
 }

@@ -9,16 +9,16 @@ use parse_dockerfile::{
 use regex_lite::{Captures, Regex};
 
 use baton_base::collect::CollectTree as _;
-use baton_files::saved;
+use baton_files::text_file;
 
 /// Size of a Dockerfile.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Size of a text with its variables filled in. Each line could otherwise double a value.
-const FILLED_BYTES_MAX: usize = 64 * 1024;
+const EXPANDED_BYTES_MAX: usize = 64 * 1024;
 
 /// Arguments that the engine gives values.
-const AUTOMATIC: [&str; 8] = [
+const PREDEFINED_ARGS: [&str; 8] = [
     "TARGETPLATFORM",
     "TARGETOS",
     "TARGETARCH",
@@ -33,7 +33,7 @@ const AUTOMATIC: [&str; 8] = [
 #[derive(Debug, Default)]
 pub struct Dockerfile {
     text: String,
-    stages: Vec<Stage>,
+    stages: Vec<BuildStage>,
     /// Each `ARG`, with whether it has a default.
     pub args: BTreeMap<String, bool>,
     /// Id of each secret that a step mounts, by the offset of its option.
@@ -44,12 +44,12 @@ pub struct Dockerfile {
 
 /// Image that a stage makes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stage {
+pub(crate) struct BuildStage {
     pub name: Option<String>,
     /// Image that the first of its ancestors begins with.
     pub base: String,
     /// Offset of the end of its `FROM`.
-    begins: usize,
+    from_end: usize,
     pub env: BTreeMap<String, String>,
     pub directory: Option<String>,
     pub ports: Vec<u16>,
@@ -67,7 +67,7 @@ pub(crate) fn expand(text: &str, values: &BTreeMap<String, String>) -> String {
     let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?-([^}]*)|[^}]*)\}") else {
         return text.to_owned();
     };
-    let mut room = FILLED_BYTES_MAX;
+    let mut room = EXPANDED_BYTES_MAX;
     let filled = variable.replace_all(text, |found: &Captures<'_>| {
         let Some(name) = found.get(1).or(found.get(2)) else { return "$".to_owned() };
         let value = values.get(name.as_str()).map(String::as_str).filter(|it| !it.is_empty());
@@ -79,7 +79,7 @@ pub(crate) fn expand(text: &str, values: &BTreeMap<String, String>) -> String {
 }
 
 /// Returns the names and values of `ARG` or `ENV`.
-fn pairs(text: &str) -> Vec<(String, Option<String>)> {
+fn parse_assignments(text: &str) -> Vec<(String, Option<String>)> {
     let pair = |word: String| match word.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (word, None),
@@ -87,7 +87,7 @@ fn pairs(text: &str) -> Vec<(String, Option<String>)> {
     shlex::split(text).unwrap_or_default().into_iter().map(pair).collect()
 }
 
-fn line_of(command: &Command<'_>) -> String {
+fn command_line(command: &Command<'_>) -> String {
     match command {
         Command::Exec(words) => Vec::from_iter(words.value.iter().map(|it| &*it.value)).join(" "),
         Command::Shell(line) => line.value.to_owned(),
@@ -95,7 +95,7 @@ fn line_of(command: &Command<'_>) -> String {
     }
 }
 
-fn value_of<'a>(flag: &'a Flag<'_>) -> &'a str {
+fn flag_value<'a>(flag: &'a Flag<'_>) -> &'a str {
     flag.value.as_ref().map_or("", |it| it.value.trim_matches(['"', '\'']))
 }
 
@@ -105,26 +105,28 @@ impl Dockerfile {
     /// # Errors
     /// The file cannot be read, or is no Dockerfile, for the returned reason.
     pub fn read(path: &Path) -> Result<Self, String> {
-        Self::of(saved::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?)
+        Self::parse(text_file::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?)
     }
 
-    fn of(text: String) -> Result<Self, String> {
+    fn parse(text: String) -> Result<Self, String> {
         // The parser does not count a byte order mark in its offsets.
         let text = text.trim_start_matches('\u{feff}').to_owned();
         let parsed = parse_dockerfile::parse(&text).map_err(|it| it.to_string())?;
         let (mut file, mut values) = (Self::default(), BTreeMap::new());
         for instruction in parsed.global_args() {
-            file.declare(&instruction.arguments.value, &mut values);
+            file.declare_args(&instruction.arguments.value, &mut values);
         }
         for parse_dockerfile::Stage { from, instructions, .. } in parsed.stages() {
             let base = expand(&from.image.value, &values);
-            let mut stage =
-                file.stage(Some(&base)).cloned().unwrap_or(Stage { base, ..Stage::default() });
+            let mut stage = file
+                .stage(Some(&base))
+                .cloned()
+                .unwrap_or(BuildStage { base, ..BuildStage::default() });
             stage.name = from.as_.as_ref().map(|(_, name)| name.value.to_lowercase());
-            stage.begins = from.as_.as_ref().map_or(&from.image, |(_, name)| name).span.end;
+            stage.from_end = from.as_.as_ref().map_or(&from.image, |(_, name)| name).span.end;
             let mut values = values.clone().into_iter().chain(stage.env.clone()).collect_map();
             for instruction in instructions {
-                file.follow(instruction, &mut stage, &mut values);
+                file.apply_instruction(instruction, &mut stage, &mut values);
             }
             file.stages.push(stage);
         }
@@ -132,24 +134,24 @@ impl Dockerfile {
         Ok(Self { text, ..file })
     }
 
-    fn declare(&mut self, line: &str, values: &mut BTreeMap<String, String>) {
-        for (name, default) in pairs(line) {
-            let has_value = default.is_some() || AUTOMATIC.contains(&name.as_str());
+    fn declare_args(&mut self, line: &str, values: &mut BTreeMap<String, String>) {
+        for (name, default) in parse_assignments(line) {
+            let has_value = default.is_some() || PREDEFINED_ARGS.contains(&name.as_str());
             *self.args.entry(name.clone()).or_default() |= has_value;
             values.extend(default.map(|it| (name, expand(&it, values))));
         }
     }
 
-    fn follow(
+    fn apply_instruction(
         &mut self,
         instruction: &Instruction<'_>,
-        stage: &mut Stage,
+        stage: &mut BuildStage,
         values: &mut BTreeMap<String, String>,
     ) {
         match instruction {
-            Instruction::Arg(it) => self.declare(&it.arguments.value, values),
+            Instruction::Arg(it) => self.declare_args(&it.arguments.value, values),
             Instruction::Env(it) => {
-                let mut all = pairs(&it.arguments.value);
+                let mut all = parse_assignments(&it.arguments.value);
                 // The older form is: ENV NAME value
                 if let [(_, value @ None), (first, _), ..] = all.as_mut_slice() {
                     *value = Some(first.clone());
@@ -178,30 +180,34 @@ impl Dockerfile {
                 stage.volumes.extend(paths.iter().map(|it| expand(&it.value, values)));
             }
             Instruction::Entrypoint(it) => {
-                stage.entrypoint = Some(expand(&line_of(&it.arguments), values))
+                stage.entrypoint = Some(expand(&command_line(&it.arguments), values))
             }
-            Instruction::Cmd(it) => stage.command = Some(expand(&line_of(&it.arguments), values)),
+            Instruction::Cmd(it) => {
+                stage.command = Some(expand(&command_line(&it.arguments), values))
+            }
             Instruction::Healthcheck(it) => {
                 stage.health = match &it.arguments {
                     HealthcheckArguments::Cmd { arguments, .. } => {
-                        Some(expand(&line_of(arguments), values))
+                        Some(expand(&command_line(arguments), values))
                     }
                     _ => None,
                 };
             }
-            Instruction::Copy(it) => self.copy(&it.options, &it.src, stage),
-            Instruction::Add(it) => self.copy(&it.options, &it.src, stage),
-            Instruction::Run(it) => self.run(it, stage),
+            Instruction::Copy(it) => self.apply_copy(&it.options, &it.src, stage),
+            Instruction::Add(it) => self.apply_copy(&it.options, &it.src, stage),
+            Instruction::Run(it) => self.apply_run(it, stage),
             // These steps run in the stages that begin with this one.
-            Instruction::Onbuild(it) => self.follow(&it.instruction, &mut Stage::default(), values),
+            Instruction::Onbuild(it) => {
+                self.apply_instruction(&it.instruction, &mut BuildStage::default(), values)
+            }
             _ => {}
         }
     }
 
-    fn copy(&self, options: &[Flag<'_>], sources: &[Source<'_>], stage: &mut Stage) {
+    fn apply_copy(&self, options: &[Flag<'_>], sources: &[Source<'_>], stage: &mut BuildStage) {
         if let Some(from) = options.iter().find(|it| it.name.value == "from") {
             stage.sources.extend(
-                self.stage(Some(value_of(from))).map(|it| it.sources.clone()).unwrap_or_default(),
+                self.stage(Some(flag_value(from))).map(|it| it.sources.clone()).unwrap_or_default(),
             );
             return;
         }
@@ -216,9 +222,9 @@ impl Dockerfile {
         }
     }
 
-    fn run(&mut self, step: &RunInstruction<'_>, stage: &mut Stage) {
+    fn apply_run(&mut self, step: &RunInstruction<'_>, stage: &mut BuildStage) {
         for option in &step.options {
-            let value = value_of(option).replace(['"', '\''], "");
+            let value = flag_value(option).replace(['"', '\''], "");
             let field = |names: &[&str]| {
                 let mut fields = value.split(',').filter_map(|it| it.split_once('='));
                 fields.find(|(name, _)| names.contains(name)).map(|(_, it)| it)
@@ -242,12 +248,12 @@ impl Dockerfile {
     }
 
     /// Returns the stage with a name or a number; for `None`, the last one.
-    pub(crate) fn stage(&self, name: Option<&str>) -> Option<&Stage> {
+    pub(crate) fn stage(&self, name: Option<&str>) -> Option<&BuildStage> {
         let Some(name) = name else { return self.stages.last() };
         let named = self
             .stages
             .iter()
-            .find(|it| it.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name)));
+            .find(|stage| stage.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name)));
         named.or_else(|| self.stages.get(name.parse::<usize>().ok()?))
     }
 
@@ -261,10 +267,12 @@ impl Dockerfile {
     }
 
     /// Returns the images of others that `FROM` and `COPY --from` name, with these `arguments` of the build.
-    pub fn images(&self, arguments: &BTreeMap<String, String>) -> BTreeSet<String> {
+    pub fn external_images(&self, arguments: &BTreeMap<String, String>) -> BTreeSet<String> {
         let Ok(parsed) = parse_dockerfile::parse(&self.text) else { return BTreeSet::new() };
         let (mut values, mut images, mut stages) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        for (name, default) in parsed.global_args().flat_map(|line| pairs(&line.arguments.value)) {
+        for (name, default) in
+            parsed.global_args().flat_map(|line| parse_assignments(&line.arguments.value))
+        {
             let value =
                 arguments.get(&name).cloned().or(default.map(|text| expand(&text, &values)));
             values.extend(value.map(|value| (name, value)));
@@ -274,7 +282,7 @@ impl Dockerfile {
                 Instruction::Copy(copy) => &copy.options[..],
                 _ => &[],
             });
-            let copied = options.filter(|option| option.name.value == "from").map(value_of);
+            let copied = options.filter(|option| option.name.value == "from").map(flag_value);
             let names = copied.chain([&*stage.from.image.value]).map(|name| expand(name, &values));
             images.extend(names.filter(|name| !stages.contains(&name.to_lowercase())));
             stages.push(number.to_string());
@@ -284,7 +292,7 @@ impl Dockerfile {
     }
 
     /// Returns the names of the stages.
-    pub fn names(&self) -> Vec<&str> {
+    pub fn stage_names(&self) -> Vec<&str> {
         self.stages.iter().filter_map(|it| it.name.as_deref()).collect()
     }
 
@@ -295,9 +303,9 @@ impl Dockerfile {
 
     /// Returns the text for an engine. Each step with a secret also mounts the secret `mark`, which does not exist. An engine's cache
     /// ignores the values of secrets, but not their ids, so another mark runs these steps again. Each stage begins with the `instruction`.
-    pub fn marked(&self, mark: &str, instruction: &str) -> String {
+    pub fn with_cache_mark(&self, mark: &str, instruction: &str) -> String {
         let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
-        let first = self.stages.iter().map(|stage| (stage.begins, format!("\n{instruction}")));
+        let first = self.stages.iter().map(|stage| (stage.from_end, format!("\n{instruction}")));
         let mut text = self.text.clone();
         for (at, inserted) in mounts.chain(first).collect_map().into_iter().rev() {
             text.insert_str(at, &inserted);
@@ -311,7 +319,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Dockerfile {
-        Dockerfile::of(text.to_owned()).unwrap()
+        Dockerfile::parse(text.to_owned()).unwrap()
     }
 
     #[test]
@@ -321,14 +329,14 @@ mod tests {
         );
         assert_eq!(file.secrets(), ["KEY"].into());
         assert_eq!(
-            file.marked("m", "LABEL l=1"),
+            file.with_cache_mark("m", "LABEL l=1"),
             "from base as a\nLABEL l=1\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=type=secret,id=m \
              --mount=target=/x/KEY,type=secret make\r\n"
         );
     }
 
     #[test]
-    fn rights_of_the_server_are_found_also_behind_a_variable_or_a_trigger() {
+    fn privileged_options_are_found_in_variables_and_onbuild() {
         let file = read(
             "FROM a\nRUN --network=none a\nRUN --network=$N b\nONBUILD RUN --security=insecure c\n",
         );
@@ -336,16 +344,16 @@ mod tests {
     }
 
     #[test]
-    fn the_images_of_others_follow_the_arguments_and_leave_out_the_stages() {
+    fn external_images_use_build_args_and_exclude_stages() {
         let file = read(
             "ARG V=22\nFROM node:$V AS Base\nFROM base\nCOPY --from=uv:1 /uv /\nCOPY --from=0 . .\nFROM nginx AS nginx",
         );
-        let images = file.images(&[("V".into(), "24".into())].into());
+        let images = file.external_images(&[("V".into(), "24".into())].into());
         assert_eq!(Vec::from_iter(images), ["nginx", "node:24", "uv:1"]);
     }
 
     #[test]
-    fn a_stage_has_what_its_ancestors_declare() {
+    fn stage_inherits_from_its_parent_stages() {
         let file = read(
             "ARG V=22\nFROM node:$V AS base\nENV PORT 3000\nWORKDIR /app\nFROM base AS made\nCOPY src .\nFROM base\nWORKDIR web\nCOPY --from=made . .\nEXPOSE ${PORT}/tcp",
         );

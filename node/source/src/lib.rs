@@ -15,29 +15,29 @@ pub mod github;
 pub mod htaccess;
 pub mod image;
 mod macos;
-pub mod member;
 pub mod migrations;
+pub mod monorepo;
 pub mod project;
 pub mod upload;
 pub(crate) mod working_copy;
 
 use std::path::{Path, PathBuf};
 
-use asset::AssetChoice;
+use asset::AssetOptions;
 use baton_base::id::{GroupName, Version};
 use baton_release::origin::Origin;
-pub use checkouts::{CHECKOUTS, Temporary, temporary_directory};
+pub use checkouts::{CHECKOUTS_DIR, CheckoutDir, temporary_directory};
 use git::{Checkout, Repository};
-use image::ImageChoice;
+use image::ImageOptions;
 
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
-use baton_files::access::Access;
-use baton_files::image::archive_in;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_files::access::FileAccess;
+use baton_files::image::find_archive;
 use baton_files::runnable::{SERVICE_FILE, read_service_file};
 
 /// Files that are to become a release.
-pub struct Source {
+pub struct ReleaseSource {
     /// Absolute path of a directory or a release file. The node may have another working directory than this command.
     pub path: PathBuf,
     /// Commit that the directory contains, if known.
@@ -47,13 +47,13 @@ pub struct Source {
     /// Whether these are the files of a commit, or a copy like them, which may need a build.
     pub is_commit: bool,
     /// Directory that vanishes after the release is packed.
-    _checkout: Option<Temporary>,
+    _checkout: Option<CheckoutDir>,
 }
 
-impl Source {
+impl ReleaseSource {
     /// Finds a directory or a file of this machine.
-    pub fn here(what: &str) -> Result<Self, Failed> {
-        let path = absolute(what)?;
+    pub fn from_local_path(location: &str) -> Result<Self, CommandError> {
+        let path = absolute(location)?;
         let origin = path.is_dir().then(|| git::origin_of(&path)).flatten();
         Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
     }
@@ -63,11 +63,11 @@ impl Source {
         files: &Path,
         origin: Option<Origin>,
         version: Option<Version>,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, CommandError> {
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
         std::fs::rename(files, &path)
-            .map_err(|error| Failed::error(format!("{}: {error}", files.display())))?;
+            .map_err(|error| CommandError::error(format!("{}: {error}", files.display())))?;
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
 
@@ -75,25 +75,25 @@ impl Source {
     /// release that `group` runs.
     pub async fn with_image(
         self,
-        caller: &Caller,
-        arguments: &ImageChoice,
+        context: &ClientContext,
+        arguments: &ImageOptions,
         group: Option<&GroupName>,
-    ) -> Result<Self, Failed> {
-        let brought =
-            archive_in(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
+    ) -> Result<Self, CommandError> {
+        let bundled_archive =
+            find_archive(&self.path).filter(|_| image::check_definition(&self.path, "").is_ok());
         let Some(name) =
-            &arguments.image.clone().or(brought.map(|path| path.display().to_string()))
+            &arguments.image.clone().or(bundled_archive.map(|path| path.display().to_string()))
         else {
             return Ok(self);
         };
         let directory = temporary_directory()?;
         let path = directory.path().to_owned();
-        if let Some(text) = read_service_file(&self.path).map_err(Failed::refused)? {
-            Access::Public.write(path.join(SERVICE_FILE), text).map_err(Failed::error)?;
+        if let Some(text) = read_service_file(&self.path).map_err(CommandError::refused)? {
+            FileAccess::Public.write(path.join(SERVICE_FILE), text).map_err(CommandError::error)?;
         } else if let Some(group) = group
-            && let Some(from) = definition::complete(caller, group, &path).await?
+            && let Some(from) = definition::copy_from_current_release(context, group, &path).await?
         {
-            caller.tell(|| {
+            context.print_progress(|| {
                 format!(
                     "using the baton.toml of release {from}, as {} has none",
                     self.path.display()
@@ -101,8 +101,9 @@ impl Source {
             });
         }
         image::check_definition(&path, &self.path.to_string_lossy())?;
-        caller.tell(|| format!("reading the image {name}"));
-        let version = self.version.or(Some(image::add(name, arguments.engine, &path).await?));
+        context.print_progress(|| format!("reading the image {name}"));
+        let version =
+            self.version.or(Some(image::add_to_release(name, arguments.engine, &path).await?));
         Ok(Self {
             path,
             origin: self.origin,
@@ -114,20 +115,26 @@ impl Source {
 
     /// Refuses a directory with pointers of Git LFS, and warns of other files that nobody means to release as `version`. The files
     /// of a commit were checked when they were fetched.
-    pub fn check(&self, caller: &Caller, version: Option<&Version>) -> Result<(), Failed> {
+    pub fn check(
+        &self,
+        context: &ClientContext,
+        version: Option<&Version>,
+    ) -> Result<(), CommandError> {
         if self.is_commit || !self.path.is_dir() {
             return Ok(());
         }
-        let mut warnings = caller.step("checking the files", || contents::check(&self.path))?;
-        let lacking = git::lacking(&self.path);
-        warnings.extend((!lacking.is_empty()).then(|| {
+        let mut warnings =
+            context.run_step("checking the files", || contents::check(&self.path))?;
+        let missing = git::missing_paths(&self.path);
+        warnings.extend((!missing.is_empty()).then(|| {
             format!(
                 "this checkout lacks parts of its commit, and so will the release: {}. To get submodules: git submodule update --init \
                  --recursive. To end a sparse checkout: git sparse-checkout disable",
-                contents::named(&lacking)
+                contents::summarize_paths(&missing)
             )
         }));
-        let named = version.and_then(|version| git::commit_named(&self.path, version.as_str()));
+        let named =
+            version.and_then(|version| git::commit_with_prefix(&self.path, version.as_str()));
         if let (Some(named), Some(origin)) = (named, &self.origin)
             && named != origin.commit
         {
@@ -137,28 +144,28 @@ impl Source {
                 origin.commit
             ));
         }
-        warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
+        warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
         Ok(())
     }
 
     /// Returns the files from which the release is made. With `builds`, those from which it is built.
     pub fn with_build(
         self,
-        caller: &Caller,
+        context: &ClientContext,
         builds: bool,
-        asset: &AssetChoice,
-    ) -> Result<Self, Failed> {
+        asset: &AssetOptions,
+    ) -> Result<Self, CommandError> {
         match (builds, self.is_commit) {
-            (true, _) => self.for_build(caller),
+            (true, _) => self.for_build(context),
             (false, true) => Ok(self),
             // The directory of an asset has any name, and its files are built.
             (false, false) if asset.asset.is_some() => Ok(self),
             (false, false) => {
-                definition::refuse_unbuilt(&self.path)?;
-                if baton_files::runnable::service_file(&self.path)
+                definition::reject_unbuilt(&self.path)?;
+                if baton_files::runnable::load_service_file(&self.path)
                     .is_ok_and(|it| it.build.is_some())
                 {
-                    caller.tell(|| "the [build] of baton.toml is skipped, and the files are taken as they are. To run it, add --build".to_owned());
+                    context.print_progress(|| "the [build] of baton.toml is skipped, and the files are taken as they are. To run it, add --build".to_owned());
                 }
                 Ok(self)
             }
@@ -168,78 +175,81 @@ impl Source {
     /// Like [`Self::with_build`], for files that leave this machine. Names those that stay here.
     pub fn for_upload(
         self,
-        caller: &Caller,
+        context: &ClientContext,
         builds: bool,
-        asset: &AssetChoice,
-    ) -> Result<Self, Failed> {
+        asset: &AssetOptions,
+    ) -> Result<Self, CommandError> {
         let is_copied = builds && !self.is_commit;
-        let own = if is_copied { member::root_of(&self)?.0 } else { self.path.clone() };
-        let source = self.with_build(caller, builds, asset)?;
-        let mut left = Vec::new();
+        let project_dir =
+            if is_copied { monorepo::build_root(&self)?.0 } else { self.path.clone() };
+        let source = self.with_build(context, builds, asset)?;
+        let mut left_out = Vec::new();
         if is_copied {
-            let ignored = working_copy::WorkingCopy::of(&own)
+            let ignored = working_copy::WorkingCopy::new(&project_dir)
                 .and_then(|it| it.ignored())
-                .map_err(Failed::refused)?;
-            left.extend(
+                .map_err(CommandError::refused)?;
+            left_out.extend(
                 ignored
                     .into_iter()
                     .map(|(path, is_directory)| if is_directory { path.join("") } else { path }),
             );
-            for path in contents::excluded_secrets(&own, &source.path) {
-                std::fs::remove_file(source.path.join(&path)).map_err(Failed::error)?;
-                left.push(path);
+            for path in contents::excluded_secrets(&project_dir, &source.path) {
+                std::fs::remove_file(source.path.join(&path)).map_err(CommandError::error)?;
+                left_out.push(path);
             }
-        } else if !source.is_commit && own.is_dir() {
-            left = contents::Contents::of(&own).excluded;
+        } else if !source.is_commit && project_dir.is_dir() {
+            left_out = contents::DirectoryScan::new(&project_dir).excluded;
         }
-        if !left.is_empty() {
-            caller.tell(|| format!("not uploaded: {}", baton_api::text::named(&left)));
+        if !left_out.is_empty() {
+            context.print_progress(|| {
+                format!("not uploaded: {}", baton_api::text::list_paths(&left_out))
+            });
         }
-        source.warn_of_macos(caller);
+        source.warn_of_macos(context);
         Ok(source)
     }
 
     /// Warns of files that work only on a Mac.
-    pub fn warn_of_macos(&self, caller: &Caller) {
+    pub fn warn_of_macos(&self, context: &ClientContext) {
         macos::warnings(&self.path)
             .iter()
-            .for_each(|it| caller.console.warn(&format!("warning: {it}")));
+            .for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     }
 
     /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.
-    pub fn for_build(self, caller: &Caller) -> Result<Self, Failed> {
+    pub fn for_build(self, context: &ClientContext) -> Result<Self, CommandError> {
         let shown = self.path.display().to_string();
         let was_commit = self.is_commit;
         let mut source = Self { is_commit: true, ..self };
         if !source.path.is_dir() || !definition::needs_build(&source)? {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{shown} has no baton.toml with a [build]: remove --build"
             )));
         }
         if was_commit {
             return Ok(source);
         }
-        let (root, member) = member::root_of(&source)?;
+        let (root, member) = monorepo::build_root(&source)?;
         if root != source.path {
-            caller.tell(|| format!("the build gets all of {}", root.display()));
+            context.print_progress(|| format!("the build gets all of {}", root.display()));
         }
         source.path = root;
         let checkout = temporary_directory()?;
         let path = checkout.path().join("files");
-        let refused = |error| Failed::refused(format!("{shown}: {error}"));
-        let files = working_copy::WorkingCopy::of(&source.path).map_err(refused)?;
-        caller
-            .step("copying the project", || files.copy(&path, &member.join(SERVICE_FILE)))
+        let refused = |error| CommandError::refused(format!("{shown}: {error}"));
+        let files = working_copy::WorkingCopy::new(&source.path).map_err(refused)?;
+        context
+            .run_step("copying the project", || files.copy(&path, &member.join(SERVICE_FILE)))
             .map_err(refused)?;
-        if git::is_refused(&source.path) {
-            caller.console.warn(&format!(
+        if git::is_unreadable_repository(&source.path) {
+            context.console.warn(&format!(
                 "warning: git is missing, or refuses {shown}, so the build gets no file that .gitignore names, not even a tracked one"
             ));
         }
         if let Some(origin) = &mut source.origin {
-            origin.is_modified |= !files.is_listed
+            origin.is_modified |= !files.is_listed_by_git
                 || git::has_untracked(&source.path)
-                || !git::lacking(&source.path).is_empty()
+                || !git::missing_paths(&source.path).is_empty()
                 || !git::is_tracked(&source.path, &member.join(SERVICE_FILE))
                 || (member != Path::new("")
                     && git::origin_of(&source.path).is_none_or(|it| it.is_modified));
@@ -251,34 +261,34 @@ impl Source {
 
     /// Fetches a commit, or the asset of a release.
     pub fn fetch(
-        caller: &Caller,
+        context: &ClientContext,
         repository: &Repository,
-        asset: &AssetChoice,
-    ) -> Result<Self, Failed> {
-        let Some(name) = &asset.asset else { return Self::check_out(caller, repository) };
+        asset: &AssetOptions,
+    ) -> Result<Self, CommandError> {
+        let Some(name) = &asset.asset else { return Self::check_out(context, repository) };
         let directory = temporary_directory()?;
-        let (path, checkout) = asset.fetch(caller, repository, name, directory.path())?;
+        let (path, checkout) = asset.fetch(context, repository, name, directory.path())?;
         let (origin, version) = (Some(checkout.origin), Some(checkout.version));
         Ok(Self { path, origin, version, is_commit: false, _checkout: Some(directory) })
     }
 
     /// Fetches a commit.
-    fn check_out(caller: &Caller, repository: &Repository) -> Result<Self, Failed> {
-        caller.tell(|| format!("fetching {repository}"));
+    fn check_out(context: &ClientContext, repository: &Repository) -> Result<Self, CommandError> {
+        context.print_progress(|| format!("fetching {repository}"));
         let checkout = temporary_directory()?;
         // A build gets these files. The directory above stays closed to everybody but root.
         let path = checkout.path().join("files");
-        Access::Public.new_directory(&path).map_err(Failed::error)?;
-        let Checkout { origin, version, warning } = repository.check_out(caller, &path)?;
-        warning.inspect(|warning| caller.console.warn(&format!("warning: {warning}")));
-        caller.tell(|| format!("commit {} by {}", origin.commit, origin.author));
+        FileAccess::Public.create_new_directory(&path).map_err(CommandError::error)?;
+        let Checkout { origin, version, warning } = repository.check_out(context, &path)?;
+        warning.inspect(|warning| context.console.warn(&format!("warning: {warning}")));
+        context.print_progress(|| format!("commit {} by {}", origin.commit, origin.author));
         let (origin, version) = (Some(origin), Some(version));
         Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
 }
 
 /// Returns the full path of a file that exists.
-pub fn absolute(what: &str) -> Result<PathBuf, Failed> {
-    let path = Path::new(what).canonicalize();
-    path.map_err(|error| Failed::refused(format!("{what}: {error}")))
+pub fn absolute(location: &str) -> Result<PathBuf, CommandError> {
+    let path = Path::new(location).canonicalize();
+    path.map_err(|error| CommandError::refused(format!("{location}: {error}")))
 }

@@ -8,37 +8,39 @@ use std::path::{Path, PathBuf};
 use baton_files::parallel;
 use icu_normalizer::ComposingNormalizerBorrowed;
 
-use crate::contents::{Contents, named};
+use crate::contents::{DirectoryScan, summarize_paths};
 
 /// Endings of libraries, which need not be executable.
-const LIBRARIES: [&str; 4] = ["node", "so", "dylib", "bundle"];
+const LIBRARY_EXTENSIONS: [&str; 4] = ["node", "so", "dylib", "bundle"];
 
 /// Directory in which a package of npm has its library for each system.
-const FOR_ALL_SYSTEMS: &str = "prebuilds";
+const PREBUILDS_DIR: &str = "prebuilds";
 
 /// Returns the warnings about a directory that is to be uploaded.
 pub fn warnings(directory: &Path) -> Vec<String> {
-    let mut files = Contents::of(directory).files;
-    let program = |it: &PathBuf| {
+    let mut files = DirectoryScan::new(directory).files;
+    let macos_binary = |path: &PathBuf| {
         let is_foreign =
-            it.iter().all(|it| it != FOR_ALL_SYSTEMS) && is_mach_o(&directory.join(it));
-        Ok::<_, ()>(is_foreign.then(|| it.clone()))
+            path.iter().all(|it| it != PREBUILDS_DIR) && is_mach_o(&directory.join(path));
+        Ok::<_, ()>(is_foreign.then(|| path.clone()))
     };
     let programs =
-        Vec::from_iter(parallel::map_items(&files, program).into_iter().flatten().flatten());
+        Vec::from_iter(parallel::map_items(&files, macos_binary).into_iter().flatten().flatten());
     let programs = (!programs.is_empty()).then(|| {
         format!(
             "these programs are for macOS, and do not run on the servers: {}. Let git ignore them, and let a [build] in baton.toml make \
              them on a server: baton new",
-            named(&programs)
+            summarize_paths(&programs)
         )
     });
-    files.retain(|it| !ComposingNormalizerBorrowed::new_nfc().is_normalized(&it.to_string_lossy()));
+    files.retain(|path| {
+        !ComposingNormalizerBorrowed::new_nfc().is_normalized(&path.to_string_lossy())
+    });
     let names = (!files.is_empty()).then(|| {
         format!(
             "these names are in decomposed Unicode, as macOS writes them: {}. A server does not find them under the name that a person \
              types. To rename them: convmv -r -f utf8 -t utf8 --nfc --notest .",
-            named(&files)
+            summarize_paths(&files)
         )
     });
     programs.into_iter().chain(names).collect()
@@ -46,11 +48,13 @@ pub fn warnings(directory: &Path) -> Vec<String> {
 
 /// Recognizes a program for one processor (`mach-o/loader.h`), or for several (`mach-o/fat.h`).
 fn is_mach_o(path: &Path) -> bool {
-    let may_be = path.extension().is_some_and(|ending| LIBRARIES.iter().any(|it| ending == *it))
+    let is_candidate = path
+        .extension()
+        .is_some_and(|extension| LIBRARY_EXTENSIONS.iter().any(|it| extension == *it))
         || path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0);
     let mut start = [0; 8];
     // A class of Java begins like a program for several processors. In place of their number, it has a version from 45 on.
-    may_be
+    is_candidate
         && File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
         && matches!(
             start,
@@ -65,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_and_names_that_work_only_on_a_mac_are_named() {
+    fn macos_binaries_and_decomposed_names_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         let write =
             |path: &str, bytes: &[u8]| fs::write(directory.path().join(path), bytes).unwrap();

@@ -11,9 +11,9 @@ use ignore::WalkBuilder;
 
 use super::git;
 use baton_base::collect::CollectTree as _;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::{FINDER_FILE, HISTORY};
+use baton_files::walk::{FINDER_FILE, GIT_DIR};
 
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {
@@ -21,21 +21,21 @@ pub(crate) struct WorkingCopy<'a> {
     /// Names of these files, and of the directories above them, for each directory.
     names: BTreeMap<PathBuf, BTreeSet<OsString>>,
     /// Whether git has listed them. Otherwise they follow from the patterns alone.
-    pub(crate) is_listed: bool,
+    pub(crate) is_listed_by_git: bool,
 }
 
 impl<'a> WorkingCopy<'a> {
-    pub(crate) fn of(directory: &'a Path) -> io::Result<Self> {
+    pub(crate) fn new(directory: &'a Path) -> io::Result<Self> {
         // A repository may ignore the whole directory, which is then no part of it.
         let listed = git::files(directory).filter(|it| !it.is_empty());
         let is_listed = listed.is_some();
-        let files = listed.map_or_else(|| by_patterns(directory), Ok)?;
+        let files = listed.map_or_else(|| list_by_gitignore(directory), Ok)?;
         let mut names = BTreeMap::<_, BTreeSet<_>>::new();
         let paths = files.iter().flat_map(|it| it.ancestors());
         for (parent, name) in paths.filter_map(|it| it.parent().zip(it.file_name())) {
             names.entry(parent.to_owned()).or_default().insert(name.to_owned());
         }
-        Ok(Self { directory, names, is_listed })
+        Ok(Self { directory, names, is_listed_by_git: is_listed })
     }
 
     /// Calls `visit` for each entry, with whether it belongs to the files. Enters only directories that do, and follows no link.
@@ -43,15 +43,15 @@ impl<'a> WorkingCopy<'a> {
         &self,
         mut visit: impl FnMut(&Path, fs::FileType, bool) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut open = vec![PathBuf::new()];
-        while let Some(parent) = open.pop() {
+        let mut pending = vec![PathBuf::new()];
+        while let Some(parent) = pending.pop() {
             let (directory, none) = (self.directory.join(&parent), BTreeSet::new());
             let listed = self.names.get(&parent).unwrap_or(&none);
             let mut entries = fs::read_dir(&directory)?
                 .map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))))
                 .collect::<io::Result<_>>()?;
             let inode = |name: &OsStr| Some(directory.join(name).symlink_metadata().ok()?.ino());
-            respell(&mut entries, listed, inode).map_err(|[one, other]| {
+            use_git_spelling(&mut entries, listed, inode).map_err(|[one, other]| {
                 io::Error::other(format!(
                     "git has both {} and {}, which are one name on this file system. Rename one of them: git mv",
                     parent.join(one).display(),
@@ -59,12 +59,12 @@ impl<'a> WorkingCopy<'a> {
                 ))
             })?;
             for (name, kind) in entries {
-                if name == HISTORY || name == FINDER_FILE {
+                if name == GIT_DIR || name == FINDER_FILE {
                     continue;
                 }
-                let (path, belongs) = (parent.join(&name), listed.contains(&name));
-                visit(&path, kind, belongs)?;
-                open.extend((belongs && kind.is_dir()).then_some(path));
+                let (path, is_included) = (parent.join(&name), listed.contains(&name));
+                visit(&path, kind, is_included)?;
+                pending.extend((is_included && kind.is_dir()).then_some(path));
             }
         }
         Ok(())
@@ -73,11 +73,11 @@ impl<'a> WorkingCopy<'a> {
     /// Returns the outermost paths that git ignores, sorted, each with whether it is a directory.
     pub(crate) fn ignored(&self) -> io::Result<Vec<(PathBuf, bool)>> {
         let mut found = BTreeSet::new();
-        self.walk(|path, kind, belongs| {
+        self.walk(|path, kind, is_included| {
             // git lists no empty directory, although it does not ignore one.
             let is_empty =
                 || fs::read_dir(self.directory.join(path)).is_ok_and(|mut it| it.next().is_none());
-            found.extend((!belongs && !is_empty()).then(|| (path.to_owned(), kind.is_dir())));
+            found.extend((!is_included && !is_empty()).then(|| (path.to_owned(), kind.is_dir())));
             Ok(())
         })?;
         Ok(found.into_iter().collect())
@@ -86,10 +86,10 @@ impl<'a> WorkingCopy<'a> {
     /// Copies the files into the new directory `to`, where the file `definition` becomes the `baton.toml`. A virtual environment or `node_modules` from another machine
     /// would only mislead the build.
     pub(super) fn copy(&self, to: &Path, definition: &Path) -> io::Result<()> {
-        Access::Public.new_directory(to)?;
-        self.walk(|path, kind, belongs| match (self.directory.join(path), to.join(path)) {
-            _ if !belongs || path == definition || path == Path::new(SERVICE_FILE) => Ok(()),
-            (_, to) if kind.is_dir() => Access::Public.new_directory(to),
+        FileAccess::Public.create_new_directory(to)?;
+        self.walk(|path, kind, is_included| match (self.directory.join(path), to.join(path)) {
+            _ if !is_included || path == definition || path == Path::new(SERVICE_FILE) => Ok(()),
+            (_, to) if kind.is_dir() => FileAccess::Public.create_new_directory(to),
             (from, to) if kind.is_symlink() => symlink(fs::read_link(from)?, to),
             (from, to) if kind.is_file() => fs::copy(from, to).map(drop),
             _ => Ok(()), // git has no sockets or pipes either
@@ -103,7 +103,7 @@ impl<'a> WorkingCopy<'a> {
 ///
 /// # Errors
 /// Git has these two names for one entry.
-fn respell<T>(
+fn use_git_spelling<T>(
     entries: &mut BTreeMap<OsString, T>,
     listed: &BTreeSet<OsString>,
     inode: impl Fn(&OsStr) -> Option<u64>,
@@ -126,15 +126,15 @@ fn respell<T>(
 }
 
 /// Returns the paths that no `.gitignore` names. In a repository, those of the directories above count, too.
-fn by_patterns(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_refused = git::is_refused(directory);
+fn list_by_gitignore(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_refused = git::is_unreadable_repository(directory);
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
         .git_ignore(true)
         .require_git(is_refused)
         .parents(is_refused)
         .git_exclude(is_refused);
-    let entries = walk.filter_entry(|entry| entry.file_name() != HISTORY).build();
+    let entries = walk.filter_entry(|entry| entry.file_name() != GIT_DIR).build();
     let relative = |entry: ignore::DirEntry| {
         entry.path().strip_prefix(directory).map(Path::to_owned).map_err(io::Error::other)
     };
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_names_have_no_case_a_build_gets_those_of_git() {
+    fn build_gets_git_spelling_on_case_insensitive_file_system() {
         let stored = ["cafe\u{301}", "ignored", "logo.png"];
         let inode = |name: &OsStr| {
             let folded = name.to_str()?.to_lowercase().replace('é', "e\u{301}");
@@ -156,7 +156,7 @@ mod tests {
         };
         let respelled = |listed: &[&str]| {
             let mut entries = stored.map(|it| (it.into(), ())).into();
-            respell(&mut entries, &listed.iter().map(OsString::from).collect(), inode)
+            use_git_spelling(&mut entries, &listed.iter().map(OsString::from).collect(), inode)
                 .map(|()| Vec::from_iter(entries.into_keys()))
         };
         assert_eq!(
@@ -167,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn a_build_gets_what_git_tracks_or_would_add_and_an_untracked_file_is_a_change() {
+    fn build_gets_tracked_and_untracked_files_but_not_ignored_ones() {
         let root = tempfile::tempdir().unwrap();
         let shell = |script: &str| {
-            let ended =
+            let output =
                 Command::new("sh").args(["-ec", script]).current_dir(&root).output().unwrap();
-            assert!(ended.status.success(), "{ended:?}");
-            String::from_utf8(ended.stdout).unwrap()
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
         };
         shell(
             "git init -q repo; cd repo; printf '*.key\nlib/\n' >.gitignore; echo notes >>.git/info/exclude; mkdir -p site/lib site/old; cd site
@@ -184,7 +184,7 @@ mod tests {
         assert!(!git::has_untracked(&site));
         shell("cd repo/site; touch new.html; rm -r old; ln -s /etc old");
         assert!(git::has_untracked(&site));
-        WorkingCopy::of(&site)
+        WorkingCopy::new(&site)
             .unwrap()
             .copy(&root.path().join("copy"), SERVICE_FILE.as_ref())
             .unwrap();

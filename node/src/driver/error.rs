@@ -7,9 +7,9 @@ use baton_base::id::GroupName;
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::StartError;
 
-use crate::disk::{DiskError, STATE_FILE};
-use crate::joining::JoinError;
-use crate::succession::SuccessionError;
+use crate::join::JoinError;
+use crate::restore::MeshRestoreError;
+use crate::state_db::{STATE_FILE, StateDbError};
 use baton_files::error::StoreError;
 use baton_host::keys::KeyError;
 use baton_net::NetError;
@@ -48,13 +48,13 @@ pub enum NodeError {
     Keys(#[from] KeyError),
     /// The state that the founder has inherited is unusable.
     #[error(transparent)]
-    Inherited(#[from] SuccessionError),
+    Inherited(#[from] MeshRestoreError),
     /// The store is unusable.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The state is unusable.
     #[error(transparent)]
-    Disk(#[from] DiskError),
+    Disk(#[from] StateDbError),
     /// The state of the mesh's founder is gone.
     #[error(
         "{} has the keys of a mesh, but {STATE_FILE} is missing. Starting anyway would found a second mesh of the \
@@ -71,16 +71,16 @@ pub enum NodeError {
         "this server's data directory is a copy: its original runs at {original}, and keeps its place in the mesh. To let this \
          server join as a new one, give it a name of its own, delete its data directory (rm -r /var/lib/baton), and run: baton join"
     )]
-    Copy {
+    CopiedDataDir {
         /// Address of the original.
         original: NodeAddress,
     },
     /// The mesh knew a later state of this node. The daemon has caught up with that, and must start again.
     #[error("this server's disk was restored from an older copy; the daemon starts again")]
-    StartsAgain,
+    RestartAfterRestore,
     /// The configuration has changed.
     #[error("the daemon starts again with its new configuration")]
-    Reloads,
+    RestartForReload,
     /// The state on disk is invalid.
     #[error(transparent)]
     Unreadable(#[from] StartError),

@@ -4,21 +4,22 @@ use baton_protocol::node::Input;
 use baton_rollout::agent::gates::{GateMeasurement, GateResult};
 
 use super::Driver;
-use crate::gates::{Subject, measure};
+use crate::gates::{GateTarget, measure};
 
 impl Driver {
     /// Measures a gate for the rollout of a group.
     pub(super) fn measure(&self, measurement: GateMeasurement) {
-        let subject = Subject::of(self.node.cluster(), &measurement.group, measurement.age);
+        let subject =
+            GateTarget::for_group(self.node.cluster(), &measurement.group, measurement.age);
         let gate = self.config.gates.get(&measurement.gate).cloned();
-        let tell = self.tell_gate.clone();
+        let gate_tx = self.gate_tx.clone();
         tokio::spawn(async move {
             let result = match &gate {
                 Some(gate) => measure(gate, &subject).await,
                 None => GateResult::Inconclusive { reason: "it is not configured".to_owned() },
             };
             tracing::info!(group = %measurement.group, gate = %measurement.gate, %result, "measured");
-            let _ = tell.send(Input::Measured(measurement, result)).await;
+            let _ = gate_tx.send(Input::Measured(measurement, result)).await;
         });
     }
 }

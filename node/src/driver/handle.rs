@@ -16,10 +16,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::contact::Contact;
-use super::packing::Packing;
-use crate::gates::{self, Subject};
-use baton_host::build_job::Job;
+use super::connectivity::Connectivity;
+use super::pack_progress::PackTracker;
+use crate::gates::{self, GateTarget};
+use baton_host::build_job::BuildJob;
 use baton_host::config::{GateConfig, UnitConfig};
 use baton_host::shutdown;
 use baton_host::store::{PackProgress, Store};
@@ -27,28 +27,28 @@ use baton_service::environment::ServiceEnvironment;
 use baton_service::services::Services;
 
 /// Timeout for an answer of the leader that a person waits for: some round trips on a long link.
-pub(crate) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Age of the data that a person's measurement of a gate takes into account. In a rollout, it is that of the stage.
-const TRIAL_WINDOW: Duration = Duration::from_secs(60);
+const MANUAL_GATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Function that reads the node's state between two of its inputs.
-pub(super) type View = Box<dyn FnOnce(&Node, Instant) + Send>;
+pub(super) type Inspector = Box<dyn FnOnce(&Node, Instant) + Send>;
 
 /// Request to the node's loop from inside the daemon.
-pub(super) enum Request {
+pub(super) enum DriverRequest {
     Operate(Operation, oneshot::Sender<Result<OperationResponse, OperationError>>),
     Feed(Input),
     Reload,
-    Look(View),
-    Query(Vec<u8>, oneshot::Sender<Vec<u8>>),
-    Ask(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
-    Seed(Seed, oneshot::Sender<Result<Seeded, SeedError>>),
+    Inspect(Inspector),
+    QueryLeader(Vec<u8>, oneshot::Sender<Vec<u8>>),
+    QueryNode(NodeId, Vec<u8>, oneshot::Sender<Vec<u8>>),
+    Seed(SeedSpec, oneshot::Sender<Result<SeededRelease, SeedError>>),
 }
 
 /// Directory that is to become a release, or release file.
 #[derive(Clone, Debug)]
-pub struct Seed {
+pub struct SeedSpec {
     /// Path on this machine.
     pub source: PathBuf,
     /// Service of the release; without it the one that `baton.toml` names.
@@ -60,16 +60,16 @@ pub struct Seed {
     /// Inputs of the build that has made the directory, if any.
     pub build: Option<BuildRecord>,
     /// Job whose key signs the release, instead of the key of this server.
-    pub job: Option<Job>,
+    pub job: Option<BuildJob>,
 }
 
 /// Release that was seeded.
 #[derive(Clone, Debug)]
-pub struct Seeded {
+pub struct SeededRelease {
     /// Signed header of the release.
     pub header: SignedHeader,
     /// Whether this very release was already here, so that nothing was done.
-    pub known: bool,
+    pub already_staged: bool,
 }
 
 /// Reason why a directory did not become a release. Nothing was changed.
@@ -97,23 +97,23 @@ pub enum SeedError {
     Unsigned,
     /// The node is shutting down.
     #[error("the node is shutting down")]
-    Ending,
+    ShuttingDown,
 }
 
 /// Handle of a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeHandle {
-    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) requests: mpsc::Sender<DriverRequest>,
     /// Last entry of the log that the node has applied; `None` while its log may be old.
     pub(crate) applied: watch::Receiver<Option<LogIndex>>,
     pub(crate) data_dir: PathBuf,
     pub(super) services: Arc<Services>,
-    pub(super) packing: Packing,
-    pub(super) contact: Contact,
+    pub(super) packing: PackTracker,
+    pub(super) connectivity: Connectivity,
     /// Whether the disk has room for the state.
-    pub(crate) room: crate::disk::Room,
-    pub(crate) scrub: super::Scrub,
-    pub(super) publishes: bool,
+    pub(crate) disk_space: crate::state_db::DiskSpace,
+    pub(crate) scrub: super::ScrubHandle,
+    pub(super) can_publish: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,
     /// HAProxy beside this node.
@@ -122,9 +122,9 @@ pub struct NodeHandle {
 
 impl NodeHandle {
     /// Drains and stops all services, if the machine is shutting down. Otherwise they go on without the daemon.
-    pub async fn end_services_at_shutdown(&self) {
-        if shutdown::has_begun().await {
-            self.services.shutdown.end_services().await;
+    pub async fn stop_services_at_shutdown(&self) {
+        if shutdown::is_in_progress().await {
+            self.services.shutdown.stop_services().await;
         }
     }
 
@@ -132,73 +132,76 @@ impl NodeHandle {
     ///
     /// # Errors
     /// See [`OperationError`].
-    pub async fn operate(&self, operation: Operation) -> Result<OperationResponse, OperationError> {
-        let (tell, told) = oneshot::channel();
-        let ending = || OperationError::NoQuorum("the node is shutting down".to_owned());
-        let sent = self.requests.send(Request::Operate(operation, tell)).await;
-        sent.map_err(|_| ending())?;
-        told.await.unwrap_or_else(|_| Err(ending()))
+    pub async fn submit(&self, operation: Operation) -> Result<OperationResponse, OperationError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let shutting_down = || OperationError::NoQuorum("the node is shutting down".to_owned());
+        let sent = self.requests.send(DriverRequest::Operate(operation, reply_tx)).await;
+        sent.map_err(|_| shutting_down())?;
+        reply_rx.await.unwrap_or_else(|_| Err(shutting_down()))
     }
 
-    /// Gives the node an input that has no answer. A later [`Self::look`] sees its effect.
+    /// Gives the node an input that has no answer. A later [`Self::inspect`] sees its effect.
     pub(crate) async fn feed(&self, input: Input) {
-        let _ = self.requests.send(Request::Feed(input)).await;
+        let _ = self.requests.send(DriverRequest::Feed(input)).await;
     }
 
     /// Ends the node, so that the daemon starts again with its present configuration. Orders and seeds under way end first.
     pub(crate) async fn reload(&self) {
-        let _ = self.requests.send(Request::Reload).await;
+        let _ = self.requests.send(DriverRequest::Reload).await;
     }
 
     /// Runs `view` between two inputs of the node; `None` when it shuts down.
-    pub async fn look<T: Send + 'static>(
+    pub async fn inspect<T: Send + 'static>(
         &self,
         view: impl FnOnce(&Node, Instant) -> T + Send + 'static,
     ) -> Option<T> {
-        let (tell, told) = oneshot::channel();
-        let view: View = Box::new(move |this, now| {
-            let _ = tell.send(view(this, now));
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let view: Inspector = Box::new(move |node, now| {
+            let _ = reply_tx.send(view(node, now));
         });
-        self.requests.send(Request::Look(view)).await.ok()?;
-        told.await.ok()
+        self.requests.send(DriverRequest::Inspect(view)).await.ok()?;
+        reply_rx.await.ok()
     }
 
     /// Asks the leader. Returns `None` if no other node leads or the leader does not answer in time.
-    pub async fn ask_leader<T: DeserializeOwned>(&self, question: &impl Serialize) -> Option<T> {
-        let question = serde_json::to_vec(question).ok()?;
-        let answer = self.query(|tell| Request::Query(question, tell), LEADER_ANSWERS_WITHIN);
-        serde_json::from_slice(&answer.await?).ok()
+    pub async fn query_leader<T: DeserializeOwned>(&self, query: &impl Serialize) -> Option<T> {
+        let query = serde_json::to_vec(query).ok()?;
+        let response = self.send_query(
+            |reply_tx| DriverRequest::QueryLeader(query, reply_tx),
+            LEADER_QUERY_TIMEOUT,
+        );
+        serde_json::from_slice(&response.await?).ok()
     }
 
-    /// Asks a node, which may be this one. Returns `None` if that node is not connected, or does not answer `within` this time.
-    pub(crate) async fn ask(
+    /// Asks a node, which may be this one. Returns `None` if that node is not connected, or does not answer `timeout` this time.
+    pub(crate) async fn query_node(
         &self,
         node: NodeId,
-        question: Vec<u8>,
-        within: Duration,
+        query: Vec<u8>,
+        timeout: Duration,
     ) -> Option<Vec<u8>> {
-        self.query(|tell| Request::Ask(node, question, tell), within).await
+        self.send_query(|reply_tx| DriverRequest::QueryNode(node, query, reply_tx), timeout).await
     }
 
-    async fn query(
+    async fn send_query(
         &self,
-        request: impl FnOnce(oneshot::Sender<Vec<u8>>) -> Request,
-        within: Duration,
+        request: impl FnOnce(oneshot::Sender<Vec<u8>>) -> DriverRequest,
+        timeout: Duration,
     ) -> Option<Vec<u8>> {
-        let (tell, told) = oneshot::channel();
-        self.requests.send(request(tell)).await.ok()?;
-        tokio::time::timeout(within, told).await.ok()?.ok()
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.requests.send(request(reply_tx)).await.ok()?;
+        tokio::time::timeout(timeout, reply_rx).await.ok()?.ok()
     }
 
     /// Makes a release of a directory, or reads one from its file, and announces it to the mesh.
     ///
     /// # Errors
     /// See [`SeedError`].
-    pub async fn seed(&self, seed: Seed) -> Result<Seeded, SeedError> {
-        let (tell, told) = oneshot::channel();
-        let sent = self.requests.send(Request::Seed(seed, tell)).await;
-        sent.map_err(|_| SeedError::Ending)?;
-        told.await.unwrap_or(Err(SeedError::Ending))
+    pub async fn seed(&self, seed: SeedSpec) -> Result<SeededRelease, SeedError> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let sent = self.requests.send(DriverRequest::Seed(seed, reply_tx)).await;
+        sent.map_err(|_| SeedError::ShuttingDown)?;
+        reply_rx.await.unwrap_or(Err(SeedError::ShuttingDown))
     }
 
     /// Returns the environment of a group's service on this node.
@@ -207,7 +210,7 @@ impl NodeHandle {
     /// There is no such service here, or its environment cannot be found out.
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
         let instance =
-            self.look(move |this, now| super::active_slot(this, now, &group).with_name(&group));
+            self.inspect(move |node, now| super::active_slot(node, now, &group).with_name(&group));
         self.services.environment(&instance.await.ok_or("the node is shutting down")?).await
     }
 
@@ -225,9 +228,9 @@ impl NodeHandle {
             )
         })?;
         let unknown = format!("there is no group {group}; to list the groups: baton group list");
-        let subject = self.look(move |this, _| {
-            let is_known = this.cluster().groups().contains_key(&group);
-            is_known.then(|| Subject::of(this.cluster(), &group, TRIAL_WINDOW))
+        let subject = self.inspect(move |node, _| {
+            let is_known = node.cluster().groups().contains_key(&group);
+            is_known.then(|| GateTarget::for_group(node.cluster(), &group, MANUAL_GATE_WINDOW))
         });
         let subject = subject.await.ok_or("the node is shutting down")?.ok_or(unknown)?;
         Ok(gates::measure(config, &subject).await)
@@ -239,8 +242,8 @@ impl NodeHandle {
     }
 
     /// Returns whether releases can be seeded on this host.
-    pub fn publishes(&self) -> bool {
-        self.publishes
+    pub fn can_publish(&self) -> bool {
+        self.can_publish
     }
 
     /// Returns the directories that are being made into releases, with their progress.
@@ -249,8 +252,8 @@ impl NodeHandle {
     }
 
     /// Returns why the node has no contact with the mesh.
-    pub fn contact(&self) -> &Contact {
-        &self.contact
+    pub fn connectivity(&self) -> &Connectivity {
+        &self.connectivity
     }
 
     /// Returns the last lines of a service's output on this node. Blocks.

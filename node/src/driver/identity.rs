@@ -11,13 +11,13 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::JoinToken;
 
 use crate::driver::NodeError;
-use crate::joining;
-use crate::succession::former_files;
+use crate::join;
+use crate::restore::former_mesh_dir;
 use baton_host::config::Config;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
 /// Keys and mesh of a node.
-pub(super) struct Identity {
+pub(super) struct NodeIdentity {
     pub(super) key: SecretKey,
     pub(super) node: NodeId,
     pub(super) mesh: MeshFile,
@@ -26,13 +26,14 @@ pub(super) struct Identity {
 }
 
 /// Reads the identity, or takes the config's token and writes one.
-pub(super) fn establish(config: &Config) -> Result<Identity, NodeError> {
+pub(super) fn load_or_join(config: &Config) -> Result<NodeIdentity, NodeError> {
     let dir: &Path = &config.data_dir;
     let key = keys::load_or_create(dir, KeyFile::Node)?;
     let node = NodeId(key.public());
     let token = config.token_file.as_ref().and_then(|file| file.token.as_ref());
     // A token that was left in the configuration must not lead back to a mesh whose root key may be stolen.
-    let token = config.token.as_ref().or(token).filter(|it| !former_files(dir, it.mesh).exists());
+    let token =
+        config.token.as_ref().or(token).filter(|it| !former_mesh_dir(dir, it.mesh).exists());
     let mesh = match (MeshFile::load(dir, node)?, token) {
         (None, None) => {
             let missing = config.token_file.as_ref().map(|file| file.path.display().to_string());
@@ -42,11 +43,11 @@ pub(super) fn establish(config: &Config) -> Result<Identity, NodeError> {
         (Some(mesh), None) => mesh,
         (_, Some(token)) => {
             let role = if config.witness { MemberRole::Witness } else { MemberRole::Member };
-            joining::join(dir, token, role)?
+            join::join(dir, token, role)?
         }
     };
     let signer = keys::load_signer(dir, mesh.mesh)?;
-    Ok(Identity { key, node, mesh, signer })
+    Ok(NodeIdentity { key, node, mesh, signer })
 }
 
 /// Returns whether the token of the config replaces the one that the node has tried so far. The token that
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_token_in_the_config_replaces_one_that_led_to_no_membership() {
+    fn newer_config_token_replaces_the_old_one_before_admission() {
         let dir = tempdir().unwrap();
         let root = SecretKey::from_seed([1; 32]);
         let addresses_with = |expires, address: &str| {
@@ -89,7 +90,7 @@ mod tests {
                 _ => None,
             };
             let config = Config::load(None, |_| None, flag).unwrap();
-            establish(&config).unwrap().mesh.contacts.addresses
+            load_or_join(&config).unwrap().mesh.contacts.addresses
         };
         assert_eq!(addresses_with(10, "10.0.0.1:7400"), ["10.0.0.1:7400"]);
         assert_eq!(addresses_with(20, "10.0.0.2:7400"), ["10.0.0.2:7400"]);

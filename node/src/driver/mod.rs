@@ -1,41 +1,41 @@
 //! Loop of a node. Turns events into inputs of the [`Node`] and its outputs into I/O. Decides nothing.
 //!
-//! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts; `whereabouts`: its later ones, and its copies
+//! * `identity`, `beginning`, `local_addresses`: keys, first state and addresses of a node that starts; `whereabouts`: its later ones, and its copies
 //! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones; `scrub`: finds corruption
 //! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
 //! * `work`: tasks, jobs, and the end of a removed group
 //! * [`NodeHandle`]: interface for the rest of the daemon
 
-mod beginning;
-mod contact;
+mod address_watch;
+mod background;
+mod connectivity;
 mod error;
 mod gates;
 mod handle;
+mod housekeeping;
 mod identity;
+mod local_addresses;
 mod network;
-mod notes;
-mod own_addresses;
-mod packing;
-mod queries;
-mod real_site;
+mod pack_progress;
+mod pending_queries;
 mod recent_chunks;
 mod requests;
 mod scrub;
 mod seeding;
+mod site_visit;
+mod startup;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod upgraded;
+mod upgrade_time;
 mod uploads;
-mod whereabouts;
-mod work;
 
-pub use contact::Contact;
+pub use connectivity::Connectivity;
 pub use error::NodeError;
-pub(crate) use handle::LEADER_ANSWERS_WITHIN;
-pub use handle::{NodeHandle, Seed, SeedError, Seeded};
-pub use requests::{AnswerQuery, QueryReply};
-pub(crate) use scrub::Scrub;
+pub(crate) use handle::LEADER_QUERY_TIMEOUT;
+pub use handle::{NodeHandle, SeedError, SeedSpec, SeededRelease};
+pub use requests::{QueryHandler, QueryReply};
+pub(crate) use scrub::ScrubHandle;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,32 +56,32 @@ use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::disk;
-use crate::disk::STATE_FILE;
+use crate::state_db;
+use crate::state_db::STATE_FILE;
 use baton_balancer as balancer;
-use baton_balancer::Sight;
-use baton_balancer::nginx::Steering;
+use baton_balancer::BalancerObservation;
+use baton_balancer::nginx::NginxController;
 use baton_balancer::{HaProxy, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys, memory};
-use baton_net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
+use baton_net::{DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent, NetHandle};
 use baton_service::agent_check::AgentCheck;
 use baton_service::boot;
-use baton_service::container::Engines;
+use baton_service::container::ContainerEngines;
 use baton_service::instance::Instance;
-use baton_service::kind::Init;
-use baton_service::services::{Services, groups_of, link_slots, lost_slot};
-use baton_service::shim::exec::ShimProgram;
+use baton_service::kind::InitSystem;
+use baton_service::services::{Services, classify_groups, find_orphaned_slot, link_slots};
+use baton_service::shim::client::ShimCommand;
 
-use beginning::Begun;
-use handle::Request;
-use packing::Packing;
-use queries::Queries;
-use requests::Operations;
-use storage::Stored;
+use address_watch::AddressHistory;
+use handle::DriverRequest;
+use pack_progress::PackTracker;
+use pending_queries::PendingQueries;
+use requests::PendingOperations;
+use startup::StartedNode;
+use storage::StoreResult;
 use uploads::{Upload, Uploads};
-use whereabouts::Home;
 
 /// Requests from the API that may wait.
 const REQUESTS_MAX: usize = 64;
@@ -90,19 +90,19 @@ const REQUESTS_MAX: usize = 64;
 const SERVICE_EVENTS_MAX: usize = 1024;
 
 /// Balancer readings that may wait. More would only be older.
-const READINGS_MAX: usize = 4;
+const BALANCER_SAMPLES_MAX: usize = 4;
 
 /// Results of gates and visits that may wait.
-const GATES_MAX: usize = 16;
+const GATE_RESULTS_MAX: usize = 16;
 
 /// Results of tasks and other work that may wait.
 const RESULTS_MAX: usize = 16;
 
 /// Events of a transfer that are handled before the loop looks at its other sources again.
-const EVENTS_AT_ONCE: usize = 32;
+const EVENT_BATCH_MAX: usize = 32;
 
 /// Pause between two returns of unused memory to the system.
-const TIDY_EVERY: Duration = Duration::from_secs(15);
+const MEMORY_TRIM_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Starts a node. Without systemd, `shim` runs its services. Returns its handle, and a future that must be polled. When
 /// that is dropped the node ends, and its services go on.
@@ -111,27 +111,31 @@ const TIDY_EVERY: Duration = Duration::from_secs(15);
 /// The node cannot start; see [`NodeError`].
 pub async fn start(
     config: Config,
-    shim: ShimProgram,
-    answer_query: AnswerQuery,
+    shim: ShimCommand,
+    query_handler: QueryHandler,
 ) -> Result<(NodeHandle, impl Future<Output = Result<(), NodeError>>), NodeError> {
-    let init = Init::here();
-    let groups = groups_of(&config, init).map_err(NodeError::NeedsSystemd)?;
-    let identity = identity::establish(&config)?;
+    let init = InitSystem::detect();
+    let groups = classify_groups(&config, init).map_err(NodeError::NeedsSystemd)?;
+    let identity = identity::load_or_join(&config)?;
     // The store's lock keeps a second daemon off this directory.
     let store = Arc::new(Store::open(&config.data_dir)?);
-    if let Some(group) = lost_slot(&config, &store)? {
+    if let Some(group) = find_orphaned_slot(&config, &store)? {
         return Err(NodeError::SlotInUse(group));
     }
     link_slots(&config, &store)?;
-    beginning::check_state(&config.data_dir.join(STATE_FILE))?;
-    let home = Home::check(&config.data_dir, identity.node).await?;
-    let disk = disk::open(&config.data_dir.join(STATE_FILE))?;
+    startup::check_state(&config.data_dir.join(STATE_FILE))?;
+    let address_history = AddressHistory::load(&config.data_dir, identity.node).await?;
+    let disk = state_db::open(&config.data_dir.join(STATE_FILE))?;
     let agent_check = listen_for_agent_checks(&config).await?;
-    let listen = own_addresses::listen_on(config.listen);
-    let net =
-        Net::start(NetConfig { key_seed: identity.key.seed(), listen, open_within: OPEN_WITHIN })
-            .await?;
-    let Begun { node, founds } = beginning::begin(&config, &identity, &net.handle, &disk)?;
+    let listen = local_addresses::listen_addresses(config.listen);
+    let net = Net::start(NetConfig {
+        key_seed: identity.key.seed(),
+        listen,
+        open_timeout: DEFAULT_OPEN_TIMEOUT,
+    })
+    .await?;
+    let StartedNode { node, is_founding: founds } =
+        startup::start_node(&config, &identity, &net.handle, &disk)?;
     tracing::info!(
         mesh = %identity.mesh.name,
         node = %config.name,
@@ -147,81 +151,90 @@ pub async fn start(
             tracing::warn!(%group, "the variable port is {port:?}, and no number from 1 to 65535, so no balancer can send there");
         }
     }
-    let signs_releases = |it: &Signer| !it.credential().rights.services.is_empty();
+    let signs_releases = |signer: &Signer| !signer.credential().rights.services.is_empty();
     let publisher = identity.signer.filter(signs_releases).map(Arc::new);
     let (packing, contact) = Default::default();
-    let (requests, requested) = mpsc::channel(REQUESTS_MAX);
+    let (requests, request_rx) = mpsc::channel(REQUESTS_MAX);
     let services =
         Services::new(&config, groups, Arc::clone(&store), shim, agent_check, identity.key.seed());
     let services = Arc::new(services);
-    let (tell_applied, applied) = watch::channel(None);
-    let (tell_result, results) = mpsc::channel(RESULTS_MAX);
+    let (applied_tx, applied) = watch::channel(None);
+    let (result_tx, results) = mpsc::channel(RESULTS_MAX);
     let handle = NodeHandle {
-        scrub: Scrub::start(&config.data_dir, &store, &services, tell_result.clone())?,
+        scrub: ScrubHandle::start(&config.data_dir, &store, &services, result_tx.clone())?,
         applied,
         requests,
         data_dir: config.data_dir.clone(),
         services: Arc::clone(&services),
-        packing: Packing::clone(&packing),
-        contact: Contact::clone(&contact),
-        room: disk.room.clone(),
-        publishes: publisher.is_some(),
+        packing: PackTracker::clone(&packing),
+        connectivity: Connectivity::clone(&contact),
+        disk_space: disk.disk_space.clone(),
+        can_publish: publisher.is_some(),
         store: Arc::clone(&store),
         gates: Arc::new(config.gates.clone()),
         balancer: Arc::new(config.balancer.clone()),
     };
     let Net { handle: net, events, bulk } = net;
-    let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
-    let (tell_service, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
-    let (tell_gate, gates) = mpsc::channel(GATES_MAX);
+    let (store_commands, stored) =
+        storage::start(Arc::clone(&store), ContainerEngines::from_config(&config), bulk)?;
+    let (service_tx, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
+    let (gate_tx, gates) = mpsc::channel(GATE_RESULTS_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
-    let hurry = Arc::new(Notify::new());
-    let readings = read_balancer(&config.balancer, &config.data_dir, init, Arc::clone(&hurry))
+    let poll_now = Arc::new(Notify::new());
+    let samples = watch_balancer(&config.balancer, &config.data_dir, init, Arc::clone(&poll_now))
         .map_err(NodeError::Balancer)?;
-    let (addresses, own) = watch::channel(node.config().addresses.clone());
-    let original = home.watch(own, net.listen_addresses().to_vec());
+    let (addresses, addresses_rx) = watch::channel(node.config().addresses.clone());
+    let original_found = address_history.watch(addresses_rx, net.listen_addresses().to_vec());
     let driver = Driver {
         addresses,
-        awaits_boot: init == Init::Systemd && boot::is_waiting(),
+        awaits_boot: init == InitSystem::Systemd && boot::is_waiting(),
         must_restart: false,
-        reloads: false,
-        hurry,
-        hurried_at: LogIndex::default(),
-        tell_applied,
+        is_reload_pending: false,
+        poll_haproxy_now: poll_now,
+        permits_checked_at: LogIndex::default(),
+        applied_tx,
         disk_warn_at: clock::now(),
-        reserve_at: clock::now(),
+        fill_reserve_at: clock::now(),
         config,
         node,
         instances: BTreeMap::new(),
-        means: Means { store, services, net, contact, room: disk.room, publisher, answer_query },
+        resources: Resources {
+            store,
+            services,
+            net,
+            contact,
+            room: disk.disk_space,
+            publisher,
+            query_handler,
+        },
         batches: disk.batches,
         store_commands,
-        tell_service,
-        tell_result,
-        tell_gate,
-        seeded: seeding::Inbox::new(packing),
-        operations: Operations::default(),
+        service_tx,
+        result_tx,
+        gate_tx,
+        seeds: seeding::SeedTasks::new(packing),
+        operations: PendingOperations::default(),
         uploads,
-        reserved: Arc::default(),
-        queries: Queries::default(),
-        warn_at: clock::now().after(notes::ALONE_FOR),
+        reserved_roster: Arc::default(),
+        queries: PendingQueries::default(),
+        isolation_warn_at: clock::now().after(housekeeping::ISOLATION_WARNING_DELAY),
     };
     let synced = disk.synced;
-    let sources = Sources {
+    let sources = InputChannels {
         synced,
         events,
         stored,
         services: instances,
         results,
         gates,
-        readings,
+        balancer_samples: samples,
         failed_uploads,
-        requested,
+        requests: request_rx,
     };
     let run = async move {
         tokio::select! {
             result = driver.run(sources, founds) => result,
-            error = original => Err(error),
+            error = original_found => Err(error),
         }
     };
     Ok((handle, run))
@@ -235,79 +248,83 @@ async fn listen_for_agent_checks(config: &Config) -> Result<Option<Arc<AgentChec
 }
 
 /// Starts to read the balancer beside this node, if there is one.
-fn read_balancer(
+fn watch_balancer(
     config: &BalancerConfig,
     data_dir: &std::path::Path,
-    init: Init,
-    hurry: Arc<Notify>,
-) -> std::io::Result<mpsc::Receiver<Sight>> {
-    let (tell, readings) = mpsc::channel(READINGS_MAX);
+    init: InitSystem,
+    poll_now: Arc<Notify>,
+) -> std::io::Result<mpsc::Receiver<BalancerObservation>> {
+    let (sample_tx, samples) = mpsc::channel(BALANCER_SAMPLES_MAX);
     let haproxy = HaProxy { socket: config.haproxy.clone(), backends: config.backends.clone() };
-    for group in haproxy.backends.keys().filter(|_| init == Init::Systemd) {
+    for group in haproxy.backends.keys().filter(|_| init == InitSystem::Systemd) {
         let file = state_file::path(&haproxy.socket, group);
         if let Err(error) = state_file::create_at_boot(&file, group) {
             tracing::warn!(%error, "with zero-warning, HAProxy may not start after a boot");
         }
     }
     if !haproxy.backends.is_empty() {
-        balancer::watch(haproxy::Reader::new(haproxy, data_dir), tell.clone(), hurry)?;
+        balancer::watch(
+            haproxy::HaProxyReader::new(haproxy, data_dir),
+            sample_tx.clone(),
+            poll_now,
+        )?;
     }
     if !config.nginx.is_empty() {
         // Each look at nginx is also a health check of its servers, so these keep their pace.
-        balancer::watch(Steering::new(data_dir, &config.nginx), tell, Arc::default())?;
+        balancer::watch(NginxController::new(data_dir, &config.nginx), sample_tx, Arc::default())?;
     }
-    Ok(readings)
+    Ok(samples)
 }
 
 /// Sources of inputs.
-struct Sources {
+struct InputChannels {
     synced: mpsc::UnboundedReceiver<WriteToken>,
     events: mpsc::Receiver<NetEvent>,
-    stored: mpsc::Receiver<Stored>,
+    stored: mpsc::Receiver<StoreResult>,
     services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
     results: mpsc::Receiver<Input>,
     gates: mpsc::Receiver<Input>,
-    readings: mpsc::Receiver<Sight>,
+    balancer_samples: mpsc::Receiver<BalancerObservation>,
     failed_uploads: mpsc::UnboundedReceiver<u64>,
-    requested: mpsc::Receiver<Request>,
+    requests: mpsc::Receiver<DriverRequest>,
 }
 
 /// Resources for carrying out outputs.
-struct Means {
+struct Resources {
     store: Arc<Store>,
     services: Arc<Services>,
     net: NetHandle,
-    contact: Contact,
-    room: disk::Room,
+    contact: Connectivity,
+    room: state_db::DiskSpace,
     publisher: Option<Arc<Signer>>,
-    answer_query: AnswerQuery,
+    query_handler: QueryHandler,
 }
 
 /// State of the node's loop.
 struct Driver {
     config: Config,
     node: Node,
-    means: Means,
+    resources: Resources,
     batches: mpsc::UnboundedSender<WriteBatch>,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
     /// Queues of actions. A group that the config no longer has is missing: the node is about to leave it, and nothing may
     /// happen to its service.
     instances: BTreeMap<InstanceName, Instance>,
-    tell_service: mpsc::Sender<(InstanceName, ServiceEvent)>,
-    tell_result: mpsc::Sender<Input>,
-    tell_gate: mpsc::Sender<Input>,
-    seeded: seeding::Inbox,
-    operations: Operations,
+    service_tx: mpsc::Sender<(InstanceName, ServiceEvent)>,
+    result_tx: mpsc::Sender<Input>,
+    gate_tx: mpsc::Sender<Input>,
+    seeds: seeding::SeedTasks,
+    operations: PendingOperations,
     uploads: Uploads,
     /// Roster for whose addresses connection slots are reserved.
-    reserved: Arc<Roster>,
-    queries: Queries,
+    reserved_roster: Arc<Roster>,
+    queries: PendingQueries,
     /// Time of the next warning that this node reaches no other node.
-    warn_at: Instant,
+    isolation_warn_at: Instant,
     /// Time of the next warning that the disk is full.
     disk_warn_at: Instant,
     /// Time from which the reserve is filled again.
-    reserve_at: Instant,
+    fill_reserve_at: Instant,
     /// Addresses at which others reach this node.
     addresses: watch::Sender<Vec<NodeAddress>>,
     /// Whether the machine boots, and the units of the services wait for this daemon.
@@ -315,58 +332,58 @@ struct Driver {
     /// Whether the node has asked for a new daemon.
     must_restart: bool,
     /// Whether the daemon starts again for a new configuration, as soon as nobody waits for it.
-    reloads: bool,
+    is_reload_pending: bool,
     /// Signal for the reader of HAProxy, and the last entry of the log for which it was considered.
-    hurry: Arc<Notify>,
-    hurried_at: LogIndex,
+    poll_haproxy_now: Arc<Notify>,
+    permits_checked_at: LogIndex,
     /// Sender of [`NodeHandle::applied`].
-    tell_applied: watch::Sender<Option<LogIndex>>,
+    applied_tx: watch::Sender<Option<LogIndex>>,
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
         tracing::info!("ending");
-        self.means.net.shutdown();
+        self.resources.net.shutdown();
     }
 }
 
 impl Driver {
-    async fn run(mut self, mut from: Sources, founds: bool) -> Result<(), NodeError> {
+    async fn run(mut self, mut from: InputChannels, is_founding: bool) -> Result<(), NodeError> {
         let mut wall = interval(Duration::from_secs(1));
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut addresses = interval(whereabouts::LOOK_EVERY);
+        let mut addresses = interval(address_watch::POLL_INTERVAL);
         addresses.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut tidying = interval(TIDY_EVERY);
-        tidying.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut memory_trim = interval(MEMORY_TRIM_INTERVAL);
+        memory_trim.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for group in self.config.groups.keys() {
-            self.means.services.take_offer(group, self.node.process_settings(group));
+            self.resources.services.set_mesh_settings(group, self.node.process_settings(group));
         }
-        self.instances = self.means.services.start(&self.tell_service);
+        self.instances = self.resources.services.start(&self.service_tx);
         self.watch_leftovers();
-        self.present();
+        self.report_staged_releases();
         self.apply_outputs();
-        if founds {
-            self.found(&mut from.synced).await?;
+        if is_founding {
+            self.record_founding(&mut from.synced).await?;
         }
         while !self.must_restart {
-            self.follow_boot();
-            self.follow_permits();
-            self.follow_log();
+            self.finish_boot();
+            self.speed_up_haproxy_polls();
+            self.publish_applied_index();
             let wake = self.sleep();
             tokio::select! {
                             biased;
                             token = from.synced.recv() => match token {
                                 Some(token) => self.feed(Input::Persisted(token)),
-                                None => return Err(unwritable()),
+                                None => return Err(state_write_error()),
                             },
                             // The sources of reports come first. They have few events, and a transfer has thousands a second.
                             Some((instance, event)) = from.services.recv() => {
                                 self.feed(Input::Service(instance, event));
                             }
-                            Some(result) = from.results.recv() => self.take_result(result),
+                            Some(result) = from.results.recv() => self.handle_result(result),
                             Some(result) = from.gates.recv() => self.feed(result),
-                            Some(Sight { group, status, remarks, site, closure }) = from.readings.recv() => {
-                                self.take_closure(&group, closure);
+                            Some(BalancerObservation { group, status, warnings: remarks, site, closure }) = from.balancer_samples.recv() => {
+                                self.report_site_closure(&group, closure);
                                 if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
                                     self.feed(Input::BalancerWarnings(group.clone(), remarks));
                                 }
@@ -375,61 +392,61 @@ impl Driver {
                                 }
                                 self.feed(Input::Balancer(group, status));
                             }
-                            Some(news) = self.seeded.next() => self.take_seed_news(news),
+                            Some(seed_event) = self.seeds.next() => self.handle_seed_event(seed_event),
                             Some(first) = from.events.recv() => {
-                                with_waiting(first, &mut from.events).for_each(|it| self.take_net_event(it));
+                                batch_with_queued(first, &mut from.events).for_each(|it| self.handle_net_event(it));
                             }
-                            Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
-                            Some(request) = from.requested.recv() => self.take_request(request),
+                            Some(ticket) = from.failed_uploads.recv() => self.handle_upload_failure(ticket),
+                            Some(request) = from.requests.recv() => self.handle_request(request),
                             _ = wall.tick() => {
-                                if self.reloads && self.operations.is_idle() && self.seeded.is_idle() {
-                                    return Err(NodeError::Reloads);
+                                if self.is_reload_pending && self.operations.is_idle() && self.seeds.is_idle() {
+                                    return Err(NodeError::RestartForReload);
                                 }
-                                self.warn_if_alone();
-                                self.tend_full_disk();
-            self.tend_reserve();
+                                self.warn_if_isolated();
+                                self.handle_full_disk();
+            self.maintain_disk_reserve();
                                 self.feed(Input::WallClock(clock::wall()));
-                                self.reserve_places();
+                                self.reserve_connection_slots();
                             }
-                            _ = tidying.tick() => self.give_back_memory(),
-                            _ = addresses.tick() => self.follow_addresses(),
+                            _ = memory_trim.tick() => self.trim_memory(),
+                            _ = addresses.tick() => self.update_addresses(),
                             Some(first) = from.stored.recv() => {
-                                with_waiting(first, &mut from.stored).for_each(|it| self.take_stored(it));
+                                batch_with_queued(first, &mut from.stored).for_each(|it| self.handle_store_result(it));
                             }
                             () = wake => self.feed(Input::Timeout),
                         }
         }
-        Err(NodeError::StartsAgain)
+        Err(NodeError::RestartAfterRestore)
     }
 
     /// Returns the memory that the last transfers have used, unless one is under way.
-    fn give_back_memory(&mut self) {
-        if self.seeded.is_idle()
+    fn trim_memory(&mut self) {
+        if self.seeds.is_idle()
             && self.node.agent().release_manager().fetching().next().is_none()
-            && self.uploads.rest()
+            && self.uploads.clear_cache_if_idle()
         {
-            tokio::task::spawn_blocking(memory::give_back);
+            tokio::task::spawn_blocking(memory::trim_heap);
         }
     }
 
     /// Wakes the tasks that wait for new entries of the log.
-    fn follow_log(&self) {
+    fn publish_applied_index(&self) {
         let applied = self.node.agent().has_current_log().then(|| self.node.cluster().applied());
-        self.tell_applied.send_if_modified(|it| std::mem::replace(it, applied) != applied);
+        self.applied_tx.send_if_modified(|current| std::mem::replace(current, applied) != applied);
     }
 
     /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.
-    fn follow_permits(&mut self) {
+    fn speed_up_haproxy_polls(&mut self) {
         let cluster = self.node.cluster();
-        if std::mem::replace(&mut self.hurried_at, cluster.applied()) != cluster.applied()
+        if std::mem::replace(&mut self.permits_checked_at, cluster.applied()) != cluster.applied()
             && cluster.permits().values().any(Permit::has_begun)
         {
-            self.hurry.notify_one();
+            self.poll_haproxy_now.notify_one();
         }
     }
 
     /// Lets the services start after a boot, once the node knows which of them are stale.
-    fn follow_boot(&mut self) {
+    fn finish_boot(&mut self) {
         if !self.awaits_boot {
             return;
         }
@@ -447,33 +464,34 @@ impl Driver {
                     boot::hold_workers(name, config);
                 }
             }
-            boot::go_on(self.config.groups.iter().filter(|(name, _)| stale.contains(*name)));
+            boot::resume(self.config.groups.iter().filter(|(name, _)| stale.contains(*name)));
         }
     }
 
     /// Records that the mesh is founded, before any other node hears of it.
-    async fn found(
+    async fn record_founding(
         &mut self,
         synced: &mut mpsc::UnboundedReceiver<WriteToken>,
     ) -> Result<(), NodeError> {
-        let first = synced.recv().await.ok_or_else(unwritable)?;
+        let first = synced.recv().await.ok_or_else(state_write_error)?;
         keys::mark_founded(&self.config.data_dir)?;
         self.feed(Input::Persisted(first));
         Ok(())
     }
 
     /// Tells the node which releases are already staged.
-    fn present(&mut self) {
+    fn report_staged_releases(&mut self) {
         let mut found = Vec::new();
-        for staged in self.means.store.list() {
+        for staged in self.resources.store.list() {
             match (
-                self.means.store.header(staged.id),
-                storage::contents(&self.means.store, staged.id),
+                self.resources.store.header(staged.id),
+                storage::contents(&self.resources.store, staged.id),
             ) {
                 (Ok(header), Ok(contents)) => found.push((header, contents)),
                 (Err(error), _) | (_, Err(error)) => {
                     // After the check, the store lets the release be fetched again.
-                    let damage = storage::damage(&self.means.store, staged.id, CheckScope::All);
+                    let damage =
+                        storage::find_damage(&self.resources.store, staged.id, CheckScope::All);
                     tracing::error!(%error, damage, "a staged release");
                 }
             }
@@ -500,21 +518,21 @@ impl Driver {
 
     fn apply_outputs(&mut self) {
         while let Some(output) = self.node.poll_output() {
-            self.carry_out(output);
+            self.execute(output);
         }
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Connection(ConnectionCommand::Dial { address, expect }) => {
-                self.means.contact.dialed(address.as_str());
-                self.means.net.dial(address.to_string(), expect);
+                self.resources.contact.record_dial(address.as_str());
+                self.resources.net.dial(address.to_string(), expect);
             }
             Output::Connection(ConnectionCommand::HangUp { node, reason }) => {
-                self.means.net.disconnect(node, reason);
+                self.resources.net.disconnect(node, reason);
             }
-            Output::Admit(node) => self.means.net.admit(node),
-            Output::Send { to, frame } => self.means.net.send_control(to, frame),
+            Output::Admit(node) => self.resources.net.admit(node),
+            Output::Send { to, frame } => self.resources.net.send_control(to, frame),
             Output::Transfer(TransferCommand::Upload { to, object, index }) => {
                 self.uploads.start(Upload { to, object, index });
             }
@@ -528,31 +546,33 @@ impl Driver {
             }
             Output::Task(action) => self.run_task(action),
             Output::Job(action) => self.run_job(action),
-            Output::LimitWorkers(group, order) => self.limit_workers(group, order),
-            Output::Clear(group) => self.clear(group),
-            Output::Settings(group, offer) => self.means.services.take_offer(&group, offer),
-            Output::VisitSite(group, order) => self.visit_site(group, order),
+            Output::LimitWorkers(group, command) => self.limit_workers(group, command),
+            Output::Clear(group) => self.clear_group(group),
+            Output::Settings(group, offer) => {
+                self.resources.services.set_mesh_settings(&group, offer)
+            }
+            Output::VisitSite(group, command) => self.visit_site(group, command),
             Output::Measure(measurement) => self.measure(measurement),
-            Output::SearchTwin(addresses) => self.seek_twin(addresses),
+            Output::SearchTwin(addresses) => self.start_twin_search(addresses),
             Output::Restart => self.must_restart = true,
-            Output::Response(request, answer) => self.operations.answered(request, answer),
+            Output::Response(request, response) => self.operations.complete(request, response),
             Output::Query { from, number, query: question } => {
-                self.answer_query(from, number, &question)
+                self.handle_query(from, number, &question)
             }
             Output::QueryResponse { from, number, response: answer } => {
-                self.queries.answered(from, number, answer);
+                self.queries.complete(from, number, answer);
             }
-            Output::Diagnostic(note) => self.take_note(&note),
+            Output::Diagnostic(note) => self.handle_note(&note),
         }
     }
 
-    fn take_stored(&mut self, stored: Stored) {
+    fn handle_store_result(&mut self, stored: StoreResult) {
         match stored {
-            Stored::Event(event) => self.feed(Input::Store(event)),
-            Stored::Corrupt { from, object, index } => {
+            StoreResult::Event(event) => self.feed(Input::Store(event)),
+            StoreResult::Corrupt { from, object, index } => {
                 self.feed(Input::Transfer(TransferEvent::Corrupt { from, object, index }));
             }
-            Stored::Chunk { from, object, index } => {
+            StoreResult::ChunkWritten { from, object, index } => {
                 self.feed(Input::Transfer(TransferEvent::Verified { from, object, index }));
             }
         }
@@ -560,8 +580,8 @@ impl Driver {
 }
 
 /// Returns an event, and some that wait behind it.
-fn with_waiting<T>(first: T, queue: &mut mpsc::Receiver<T>) -> impl Iterator<Item = T> {
-    std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(EVENTS_AT_ONCE)
+fn batch_with_queued<T>(first: T, queue: &mut mpsc::Receiver<T>) -> impl Iterator<Item = T> {
+    std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(EVENT_BATCH_MAX)
 }
 
 /// Returns the slot whose instance gets the users of a group.
@@ -569,6 +589,6 @@ fn active_slot(node: &Node, now: Instant, group: &GroupName) -> Slot {
     node.agent().report(now).services.get(group).map(|it| it.slot).unwrap_or_default()
 }
 
-fn unwritable() -> NodeError {
+fn state_write_error() -> NodeError {
     std::io::Error::other("the state cannot be written; see the log").into()
 }

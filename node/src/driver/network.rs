@@ -12,23 +12,23 @@ use super::uploads::Upload;
 use baton_net::{CONNECTED_ALREADY, NetEvent};
 
 impl Driver {
-    pub(super) fn take_net_event(&mut self, event: NetEvent) {
+    pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         let input = match event {
             NetEvent::Connected { node, address, level } => {
-                address.iter().for_each(|address| self.means.contact.reached(address));
+                address.iter().for_each(|address| self.resources.contact.record_success(address));
                 let address = address.and_then(|address| address.parse().ok());
                 Input::Connection(ConnectionEvent::Connected { node, address, level })
             }
             NetEvent::Disconnected { node, reason } => {
                 tracing::info!(node = node.short(), reason, "disconnected");
-                self.uploads.forget(node);
+                self.uploads.cancel_all_to(node);
                 Input::Connection(ConnectionEvent::Disconnected { node })
             }
             NetEvent::DialFailed { address, reason } => {
                 tracing::debug!(address, reason, "dial failed");
                 match reason.as_str() {
-                    CONNECTED_ALREADY => self.means.contact.reached(&address),
-                    reason => self.means.contact.failed(&address, reason),
+                    CONNECTED_ALREADY => self.resources.contact.record_success(&address),
+                    reason => self.resources.contact.record_failure(&address, reason),
                 }
                 match address.parse() {
                     Ok(address) => Input::Connection(ConnectionEvent::DialFailed { address }),
@@ -36,33 +36,33 @@ impl Driver {
                 }
             }
             NetEvent::Control { from, bytes, .. } => Input::Control { from, frame: bytes },
-            NetEvent::BulkSent { ticket, .. } => match self.uploads.ended(ticket) {
+            NetEvent::BulkSent { ticket, .. } => match self.uploads.finish(ticket) {
                 Some(Upload { to, object, index }) => {
                     Input::Transfer(TransferEvent::Uploaded { to, object, index })
                 }
                 None => return,
             },
-            NetEvent::BulkDropped { ticket, .. } => return self.upload_failed(ticket),
+            NetEvent::BulkDropped { ticket, .. } => return self.handle_upload_failure(ticket),
         };
         self.feed(input);
     }
 
-    pub(super) fn upload_failed(&mut self, ticket: u64) {
-        if let Some(Upload { to, object, index }) = self.uploads.ended(ticket) {
+    pub(super) fn handle_upload_failure(&mut self, ticket: u64) {
+        if let Some(Upload { to, object, index }) = self.uploads.finish(ticket) {
             self.feed(Input::Transfer(TransferEvent::UploadFailed { to, object, index }));
         }
     }
 
     /// Reserves connection slots for the members whose IP addresses are in the roster.
-    pub(super) fn reserve_places(&mut self) {
+    pub(super) fn reserve_connection_slots(&mut self) {
         let roster = self.node.replica().roster();
-        if Arc::ptr_eq(roster, &self.reserved) {
+        if Arc::ptr_eq(roster, &self.reserved_roster) {
             return;
         }
-        self.reserved = Arc::clone(roster);
+        self.reserved_roster = Arc::clone(roster);
         let members = roster.nodes().filter_map(|node| roster.get(node));
         let addresses = members.flat_map(|member| &member.addresses);
         let sockets = addresses.filter_map(|address| address.as_str().parse::<SocketAddr>().ok());
-        self.means.net.reserve(roster.len(), sockets.map(|socket| socket.ip()));
+        self.resources.net.reserve(roster.len(), sockets.map(|socket| socket.ip()));
     }
 }

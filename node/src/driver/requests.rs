@@ -12,14 +12,14 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::Driver;
-use super::handle::Request;
+use super::handle::DriverRequest;
 use baton_host::clock;
 
 /// Largest answer to another node's query in bytes: a control frame less its header.
-const QUERY_ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
+const QUERY_RESPONSE_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX - 64;
 
 /// Function that answers a query of another node, or of this one. The query comes with its sender.
-pub type AnswerQuery = Box<dyn FnMut((NodeId, &[u8]), &Node, Instant) -> QueryReply + Send + Sync>;
+pub type QueryHandler = Box<dyn FnMut((NodeId, &[u8]), &Node, Instant) -> QueryReply + Send + Sync>;
 
 /// Reply to a query.
 pub enum QueryReply {
@@ -33,20 +33,20 @@ pub enum QueryReply {
 
 /// Operations of people that the mesh has not answered yet.
 #[derive(Default)]
-pub(super) struct Operations {
-    last: RequestId,
+pub(super) struct PendingOperations {
+    last_id: RequestId,
     waiting: BTreeMap<RequestId, oneshot::Sender<Result<OperationResponse, OperationError>>>,
 }
 
-impl Operations {
+impl PendingOperations {
     /// Remembers who waits for an answer, and returns the id of the request.
     fn add(
         &mut self,
-        answer: oneshot::Sender<Result<OperationResponse, OperationError>>,
+        response: oneshot::Sender<Result<OperationResponse, OperationError>>,
     ) -> RequestId {
-        self.last = self.last.next();
-        self.waiting.insert(self.last, answer);
-        self.last
+        self.last_id = self.last_id.next();
+        self.waiting.insert(self.last_id, response);
+        self.last_id
     }
 
     /// Returns whether nobody waits for an answer.
@@ -55,76 +55,78 @@ impl Operations {
     }
 
     /// Delivers the answer to a request.
-    pub(super) fn answered(
+    pub(super) fn complete(
         &mut self,
         request: RequestId,
-        answer: Result<OperationResponse, OperationError>,
+        response: Result<OperationResponse, OperationError>,
     ) {
         if let Some(waiting) = self.waiting.remove(&request) {
-            let _ = waiting.send(answer);
+            let _ = waiting.send(response);
         }
     }
 }
 
 impl Driver {
-    pub(super) fn take_request(&mut self, request: Request) {
+    pub(super) fn handle_request(&mut self, request: DriverRequest) {
         match request {
-            Request::Operate(operation, answer) => {
-                let request = self.operations.add(answer);
+            DriverRequest::Operate(operation, response) => {
+                let request = self.operations.add(response);
                 self.feed(Input::Operate(request, operation));
             }
-            Request::Feed(input) => self.feed(input),
-            Request::Reload => self.reloads = true,
-            Request::Look(view) => view(&self.node, clock::now()),
-            Request::Query(question, answer) => self.ask_leader(question, answer),
-            Request::Ask(node, question, answer) if node == self.node.id() => {
-                self.reply(node, &question, move |reply| drop(answer.send(reply)));
+            DriverRequest::Feed(input) => self.feed(input),
+            DriverRequest::Reload => self.is_reload_pending = true,
+            DriverRequest::Inspect(view) => view(&self.node, clock::now()),
+            DriverRequest::QueryLeader(query, response) => self.query_leader(query, response),
+            DriverRequest::QueryNode(node, query, response) if node == self.node.id() => {
+                self.reply(node, &query, move |reply| drop(response.send(reply)));
             }
-            Request::Ask(node, question, answer) => self.ask(node, question, answer),
-            Request::Seed(seed, answer) => self.seed(seed, answer),
+            DriverRequest::QueryNode(node, query, response) => {
+                self.query_node(node, query, response)
+            }
+            DriverRequest::Seed(seed, response) => self.seed(seed, response),
         }
     }
 
     /// Forwards a question to the leader. If no other node leads, the answer's sender is dropped.
-    fn ask_leader(&mut self, question: Vec<u8>, answer: oneshot::Sender<Vec<u8>>) {
+    fn query_leader(&mut self, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
         if let Some(leader) = self.node.leader() {
-            self.ask(leader, question, answer);
+            self.query_node(leader, query, response);
         }
     }
 
     /// Asks another node. If that node is not connected, the answer's sender is dropped.
-    fn ask(&mut self, node: NodeId, question: Vec<u8>, answer: oneshot::Sender<Vec<u8>>) {
+    fn query_node(&mut self, node: NodeId, query: Vec<u8>, response: oneshot::Sender<Vec<u8>>) {
         if self.node.connected().any(|it| it == node) {
-            let number = self.queries.ask(node, answer);
-            self.say(node, &Message::Query(number, question));
+            let number = self.queries.register(node, response);
+            self.send_message(node, &Message::Query(number, query));
         }
     }
 
-    pub(super) fn answer_query(&mut self, from: NodeId, number: u64, question: &[u8]) {
-        let net = self.means.net.clone();
-        self.reply(from, question, move |mut answer| {
+    pub(super) fn handle_query(&mut self, from: NodeId, number: u64, query: &[u8]) {
+        let net = self.resources.net.clone();
+        self.reply(from, query, move |mut response| {
             // An answer too long for a frame is left out. The other node then uses its own view.
-            if answer.len() > QUERY_ANSWER_BYTES_MAX {
-                answer.clear();
+            if response.len() > QUERY_RESPONSE_BYTES_MAX {
+                response.clear();
             }
-            net.send_control(from, codec::encode(&Message::QueryAnswer(number, answer)));
+            net.send_control(from, codec::encode(&Message::QueryAnswer(number, response)));
         });
     }
 
     fn reply(
         &mut self,
         from: NodeId,
-        question: &[u8],
+        query: &[u8],
         deliver: impl FnOnce(Vec<u8>) + Send + 'static,
     ) {
-        match (self.means.answer_query)((from, question), &self.node, clock::now()) {
-            QueryReply::Now(answer) => deliver(answer),
-            QueryReply::Later(answer) => drop(tokio::spawn(async { deliver(answer.await) })),
+        match (self.resources.query_handler)((from, query), &self.node, clock::now()) {
+            QueryReply::Now(response) => deliver(response),
+            QueryReply::Later(response) => drop(tokio::spawn(async { deliver(response.await) })),
             QueryReply::Never => {}
         }
     }
 
-    pub(super) fn say(&self, to: NodeId, message: &Message) {
-        self.means.net.send_control(to, codec::encode(message));
+    pub(super) fn send_message(&self, to: NodeId, message: &Message) {
+        self.resources.net.send_control(to, codec::encode(message));
     }
 }

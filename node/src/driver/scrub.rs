@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use baton_base::id::GroupName;
 use baton_files::file::replace_private;
-use baton_host::differences::Differences;
+use baton_host::modified_files::ModifiedFiles;
 use baton_host::store::Store;
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 /// Pause before the first pass, which leaves the disk to services that start after a boot.
-const FIRST_PAUSE: Duration = Duration::from_secs(600);
+const FIRST_PASS_DELAY: Duration = Duration::from_secs(600);
 
 /// Pause between the end of a pass and the next one.
-const PAUSE: Duration = Duration::from_secs(24 * 3600);
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Highest rate. A small cloud disk delivers about thirty times as much.
 const BYTES_PER_SECOND_MAX: u64 = 4 * 1024 * 1024;
@@ -36,36 +36,36 @@ const REPORT_FILE: &str = "scrub.json";
 
 /// Differences that the last pass has left alone.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Report {
-    store: Vec<Differences>,
-    directories: BTreeMap<GroupName, Differences>,
+struct ScrubReport {
+    store: Vec<ModifiedFiles>,
+    directories: BTreeMap<GroupName, ModifiedFiles>,
 }
 
 /// Handle of the thread, which ends with the last handle.
 #[derive(Clone)]
-pub(crate) struct Scrub {
-    report: Arc<Mutex<Report>>,
+pub(crate) struct ScrubHandle {
+    report: Arc<Mutex<ScrubReport>>,
     wake: SyncSender<()>,
 }
 
-impl Scrub {
+impl ScrubHandle {
     pub(super) fn start(
         data_dir: &Path,
         store: &Arc<Store>,
         services: &Arc<Services>,
-        tell: mpsc::Sender<Input>,
+        result_tx: mpsc::Sender<Input>,
     ) -> io::Result<Self> {
         let file = data_dir.join(REPORT_FILE);
         let (report, (wake, woken)) = (Arc::new(Mutex::new(load(&file))), sync_channel(1));
         // A sleeping thread must not keep the lock of the store.
         let (store, services) = (Arc::downgrade(store), Arc::downgrade(services));
-        let scrubber = Scrubber { store, services, tell, report: Arc::clone(&report), file };
+        let scrubber = Scrubber { store, services, result_tx, report: Arc::clone(&report), file };
         let run = move || {
-            let mut pause = FIRST_PAUSE;
+            let mut pause = FIRST_PASS_DELAY;
             while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
-                && scrubber.pass().is_some()
+                && scrubber.run_pass().is_some()
             {
-                pause = PAUSE;
+                pause = PASS_INTERVAL;
             }
         };
         std::thread::Builder::new().name("scrub".to_owned()).spawn(run)?;
@@ -73,17 +73,17 @@ impl Scrub {
     }
 
     /// Begins a pass now, or after the present one.
-    pub(crate) fn begin_pass(&self) {
+    pub(crate) fn request_pass(&self) {
         // The queue is full if a pass is asked for already.
         let _ = self.wake.try_send(());
     }
 
     /// Returns one file that still differs for the store, and one for each group's directory. Blocks.
     pub(crate) fn differing_files(&self) -> Vec<(Option<GroupName>, PathBuf)> {
-        let first = |group: Option<&GroupName>, differences: &Differences| {
+        let first = |group: Option<&GroupName>, differences: &ModifiedFiles| {
             Some((group.cloned(), differences.first_remaining()?))
         };
-        let Report { store, directories } = &*lock(&self.report);
+        let ScrubReport { store, directories } = &*lock(&self.report);
         let stored = store.iter().find_map(|files| first(None, files));
         let served = directories.iter().filter_map(|(group, files)| first(Some(group), files));
         stored.into_iter().chain(served).collect()
@@ -93,14 +93,14 @@ impl Scrub {
 struct Scrubber {
     store: Weak<Store>,
     services: Weak<Services>,
-    tell: mpsc::Sender<Input>,
-    report: Arc<Mutex<Report>>,
+    result_tx: mpsc::Sender<Input>,
+    report: Arc<Mutex<ScrubReport>>,
     file: PathBuf,
 }
 
 impl Scrubber {
     /// Returns `None` if the node has ended. The directories come first, because users get their files.
-    fn pass(&self) -> Option<()> {
+    fn run_pass(&self) -> Option<()> {
         let pace = &mut |bytes: u64| {
             let micros = bytes.max(READ_BYTES_MIN) * 1_000_000 / BYTES_PER_SECOND_MAX;
             sleep(Duration::from_micros(micros));
@@ -110,13 +110,13 @@ impl Scrubber {
         self.update(|report| report.directories.extend(directories));
         let result = self.store.upgrade()?.scrub(pace);
         for release in result.corrupt {
-            self.tell.blocking_send(Input::Store(StoreEvent::Corrupt { release })).ok()?;
+            self.result_tx.blocking_send(Input::Store(StoreEvent::Corrupt { release })).ok()?;
         }
-        self.update(|report| report.store = result.differences);
+        self.update(|report| report.store = result.modified);
         Some(())
     }
 
-    fn update(&self, change: impl FnOnce(&mut Report)) {
+    fn update(&self, change: impl FnOnce(&mut ScrubReport)) {
         let mut report = lock(&self.report);
         change(&mut report);
         report.store.retain(|files| files.first_remaining().is_some());
@@ -128,16 +128,16 @@ impl Scrubber {
     }
 }
 
-fn load(file: &Path) -> Report {
+fn load(file: &Path) -> ScrubReport {
     let read = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(%error, "cannot read the result of the last scrub");
         }
-        Report::default()
+        ScrubReport::default()
     })
 }
 
-fn lock(report: &Mutex<Report>) -> MutexGuard<'_, Report> {
+fn lock(report: &Mutex<ScrubReport>) -> MutexGuard<'_, ScrubReport> {
     report.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,117 +17,124 @@ use baton_rollout::cluster::event::CommandRejection;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
-use super::handle::{Seed, SeedError, Seeded};
-use super::packing::Packing;
+use super::handle::{SeedError, SeedSpec, SeededRelease};
+use super::pack_progress::PackTracker;
 use super::storage::{contents, contents_of};
-use baton_files::error::At as _;
+use baton_files::error::IoContext as _;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
-use baton_host::build_job::Job;
+use baton_host::build_job::BuildJob;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
-use baton_host::store::{Outlet, PackProgress, PackRequest, Packed, ReleaseFile, Store};
+use baton_host::store::{
+    PackProgress, PackRequest, PackedRelease, PortionSink, ReleaseFile, Store,
+};
 use baton_host::versions;
-use baton_service::container::Engines;
+use baton_service::container::ContainerEngines;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
-const REMOVED_WITHIN: Duration = Duration::from_secs(20);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Pause between two looks at the free space.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// News of a seed for the node's loop.
-pub(super) enum News {
+pub(super) enum SeedEvent {
     /// A portion or the release is offered, or that has failed.
     Store(StoreEvent),
-    Ended(Outcome),
+    Finished(SeedOutcome),
 }
 
 /// Result of one seed, and its requester.
-pub(super) struct Outcome {
-    pub(super) result: Result<Seeded, SeedError>,
-    pub(super) seed: Seed,
-    pub(super) answer: oneshot::Sender<Result<Seeded, SeedError>>,
+pub(super) struct SeedOutcome {
+    pub(super) result: Result<SeededRelease, SeedError>,
+    pub(super) seed: SeedSpec,
+    pub(super) reply_tx: oneshot::Sender<Result<SeededRelease, SeedError>>,
 }
 
-impl Outcome {
-    pub(super) fn tell(self) {
-        let _ = self.answer.send(self.result);
+impl SeedOutcome {
+    pub(super) fn reply(self) {
+        let _ = self.reply_tx.send(self.result);
     }
 }
 
 /// News of the seeds under way.
-pub(super) struct Inbox {
-    tell: mpsc::UnboundedSender<News>,
-    told: mpsc::UnboundedReceiver<News>,
-    packing: Packing,
+pub(super) struct SeedTasks {
+    event_tx: mpsc::UnboundedSender<SeedEvent>,
+    event_rx: mpsc::UnboundedReceiver<SeedEvent>,
+    packing: PackTracker,
 }
 
-impl Inbox {
+impl SeedTasks {
     /// Returns whether no release is in the making.
     pub(super) fn is_idle(&self) -> bool {
         self.packing.list().is_empty()
     }
 
-    pub(super) fn new(packing: Packing) -> Self {
+    pub(super) fn new(packing: PackTracker) -> Self {
         // All news belongs to a request of the API, so the number of requests and the quota of portions limit the queue.
-        let (tell, told) = mpsc::unbounded_channel();
-        Self { tell, told, packing }
+        let (events, event_rx) = mpsc::unbounded_channel();
+        Self { event_tx: events, event_rx, packing }
     }
 
-    pub(super) async fn next(&mut self) -> Option<News> {
-        self.told.recv().await
+    pub(super) async fn next(&mut self) -> Option<SeedEvent> {
+        self.event_rx.recv().await
     }
 
-    /// Starts a seed, once as many bytes are free on the disk as `free_from` says.
+    /// Starts a seed, once as many bytes are free on the disk as `required_free_bytes` says.
     fn start(
         &self,
         context: SeedContext,
-        seed: Seed,
-        answer: oneshot::Sender<Result<Seeded, SeedError>>,
-        free_from: u64,
+        seed: SeedSpec,
+        reply_tx: oneshot::Sender<Result<SeededRelease, SeedError>>,
+        required_free_bytes: u64,
     ) {
-        let (tell, packing) = (self.tell.clone(), self.packing.clone());
+        let (events, packing) = (self.event_tx.clone(), self.packing.clone());
         tokio::task::spawn_blocking(move || {
-            context.await_room(free_from);
-            let note = |progress| packing.note(&seed.source, progress);
+            context.wait_for_free_space(required_free_bytes);
+            let on_progress = |progress| packing.update(&seed.source, progress);
             let result = match seed.source.is_dir() {
-                true => context.pack(&seed, &note, &|event| drop(tell.send(News::Store(event)))),
+                true => context
+                    .pack(&seed, &on_progress, &|event| drop(events.send(SeedEvent::Store(event)))),
                 false => context.import(&seed),
             };
             if let Ok(seeded) = &result {
                 context.engines.load(&context.store, seeded.header.id());
             }
-            packing.ended(&seed.source);
-            let _ = tell.send(News::Ended(Outcome { result, seed, answer }));
+            packing.remove(&seed.source);
+            let _ = events.send(SeedEvent::Finished(SeedOutcome { result, seed, reply_tx }));
         });
     }
 }
 
 impl Driver {
-    pub(super) fn seed(&self, seed: Seed, answer: oneshot::Sender<Result<Seeded, SeedError>>) {
-        self.seed_in(seed, answer, 0);
+    pub(super) fn seed(
+        &self,
+        seed: SeedSpec,
+        reply_tx: oneshot::Sender<Result<SeededRelease, SeedError>>,
+    ) {
+        self.seed_when_free(seed, reply_tx, 0);
     }
 
-    fn seed_in(
+    fn seed_when_free(
         &self,
-        seed: Seed,
-        answer: oneshot::Sender<Result<Seeded, SeedError>>,
-        free_from: u64,
+        seed: SeedSpec,
+        reply_tx: oneshot::Sender<Result<SeededRelease, SeedError>>,
+        required_free_bytes: u64,
     ) {
         let context = SeedContext {
-            store: Arc::clone(&self.means.store),
-            publisher: self.means.publisher.clone(),
+            store: Arc::clone(&self.resources.store),
+            publisher: self.resources.publisher.clone(),
             node: self.node.id(),
             mesh: self.node.config().mesh,
             level: self.node.cluster().level(),
             credentials: self.node.cluster().credentials().clone(),
-            known: self.known_releases(),
-            engines: Engines::of(&self.config),
+            known_releases: self.known_releases(),
+            engines: ContainerEngines::from_config(&self.config),
             units: self.config.groups.values().map(|group| group.unit.clone()).collect(),
             has_converted: self.config.groups.values().any(|group| group.converted.is_some()),
         };
-        self.seeded.start(context, seed, answer, free_from);
+        self.seeds.start(context, seed, reply_tx, required_free_bytes);
     }
 
     /// Asks for the removal of a release that is only kept for rollbacks, for example. Returns whether one was
@@ -141,26 +148,30 @@ impl Driver {
 
     fn known_releases(&self) -> Vec<SignedHeader> {
         let registered = self.node.cluster().releases().values().map(|it| it.signed.clone());
-        let here = self.node.agent().release_manager().headers().map(|(signed, _)| signed.clone());
-        registered.chain(here).collect()
+        let local = self.node.agent().release_manager().headers().map(|(signed, _)| signed.clone());
+        registered.chain(local).collect()
     }
 
-    pub(super) fn take_seed_news(&mut self, news: News) {
-        match news {
-            News::Store(event) => self.feed(Input::Store(event)),
-            News::Ended(outcome) => self.take_seeded(outcome),
+    pub(super) fn handle_seed_event(&mut self, seed_event: SeedEvent) {
+        match seed_event {
+            SeedEvent::Store(event) => self.feed(Input::Store(event)),
+            SeedEvent::Finished(outcome) => self.handle_seed_outcome(outcome),
         }
     }
 
-    fn take_seeded(&mut self, outcome: Outcome) {
+    fn handle_seed_outcome(&mut self, outcome: SeedOutcome) {
         if let Err(SeedError::NoRoom { missing, .. }) = outcome.result {
-            let free = self.means.store.free_bytes().unwrap_or_default();
+            let free = self.resources.store.free_bytes().unwrap_or_default();
             if self.make_room(missing) {
-                return self.seed_in(outcome.seed, outcome.answer, free.saturating_add(missing));
+                return self.seed_when_free(
+                    outcome.seed,
+                    outcome.reply_tx,
+                    free.saturating_add(missing),
+                );
             }
         }
         if let Ok(seeded) = &outcome.result {
-            match contents(&self.means.store, seeded.header.id()) {
+            match contents(&self.resources.store, seeded.header.id()) {
                 Ok(contents) => {
                     let header = seeded.header.clone();
                     let event = StoreEvent::Present { header, contents, origin: true };
@@ -169,7 +180,7 @@ impl Driver {
                 Err(error) => tracing::error!(%error, "what was seeded"),
             }
         }
-        outcome.tell();
+        outcome.reply();
     }
 }
 
@@ -181,20 +192,20 @@ struct SeedContext {
     mesh: MeshId,
     level: Level,
     credentials: KnownCredentials,
-    known: Vec<SignedHeader>,
+    known_releases: Vec<SignedHeader>,
     units: Vec<UnitConfig>,
     /// Whether a group keeps the commands of its former units.
     has_converted: bool,
-    engines: Engines,
+    engines: ContainerEngines,
 }
 
 impl SeedContext {
     /// Waits while the store removes a release. Otherwise the next attempt would ask for the removal of one more.
-    fn await_room(&self, free_from: u64) {
-        let until = Instant::now() + REMOVED_WITHIN;
-        let is_free = || self.store.free_bytes().is_ok_and(|free| free >= free_from);
+    fn wait_for_free_space(&self, required_free_bytes: u64) {
+        let until = Instant::now() + REMOVAL_TIMEOUT;
+        let is_free = || self.store.free_bytes().is_ok_and(|free| free >= required_free_bytes);
         while !is_free() && Instant::now() < until {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(FREE_SPACE_POLL_INTERVAL);
         }
     }
 
@@ -204,19 +215,21 @@ impl SeedContext {
 
     /// Refuses a release that some servers may be unable to read.
     fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
-        let (needed, present) = (Level::for_frame(&signed.bytes), self.level);
-        if needed <= present {
+        let (needed, current) = (Level::for_frame(&signed.bytes), self.level);
+        if needed <= current {
             return Ok(());
         }
-        let refusal = CommandRejection::NeedsLevel { needed, present };
-        Err(SeedError::Source(format!("the baton.toml of the release uses newer keys: {refusal}")))
+        let rejection = CommandRejection::NeedsLevel { needed, present: current };
+        Err(SeedError::Source(format!(
+            "the baton.toml of the release uses newer keys: {rejection}"
+        )))
     }
 
-    fn request(&self, seed: &Seed) -> Result<PackRequest, SeedError> {
+    fn pack_request(&self, seed: &SeedSpec) -> Result<PackRequest, SeedError> {
         // The directory of a service also holds files that belong to the server, such as uploads.
-        let here = self.units.iter().filter(|unit| unit.directory == seed.source);
+        let local = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
-        let headers = self.known.iter().filter_map(|signed| signed.header().ok());
+        let headers = self.known_releases.iter().filter_map(|signed| signed.header().ok());
         let taken = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
         let highest = headers.map(|header| header.sequence).max();
@@ -231,20 +244,20 @@ impl SeedContext {
             origin: seed.origin.clone(),
             // Older daemons could not read the header. Without the record, a build with variables is never reused.
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
-            except: here.flat_map(|unit| unit.persist.clone()).collect(),
-            known: self.known.clone(),
+            except: local.flat_map(|unit| unit.persist.clone()).collect(),
+            known: self.known_releases.clone(),
         })
     }
 
     /// Makes a release that the key of a job signs. Nothing is offered before that.
     fn pack_for_job(
         &self,
-        seed: &Seed,
-        job: Job,
-        note: &(dyn Fn(PackProgress) + Sync),
-    ) -> Result<Seeded, SeedError> {
+        seed: &SeedSpec,
+        job: BuildJob,
+        on_progress: &(dyn Fn(PackProgress) + Sync),
+    ) -> Result<SeededRelease, SeedError> {
         check_runnable(&seed.source, self.has_adopted_unit())?;
-        let packed = self.store.pack(&self.request(seed)?, note)?;
+        let packed = self.store.pack(&self.pack_request(seed)?, on_progress)?;
         let verify = |signed: &SignedHeader| release::verify(signed, self.mesh, &self.credentials);
         let sign = || {
             self.check_level(&packed.signed)?;
@@ -259,55 +272,55 @@ impl SeedContext {
         if signed.is_err() {
             self.store.remove_unsigned(packed.id)?;
         }
-        Ok(Seeded { header: signed?, known: packed.was_staged })
+        Ok(SeededRelease { header: signed?, already_staged: packed.was_staged })
     }
 
     /// Makes a signed release of a directory.
     fn pack(
         &self,
-        seed: &Seed,
-        note: &(dyn Fn(PackProgress) + Sync),
-        tell: &(dyn Fn(StoreEvent) + Sync),
-    ) -> Result<Seeded, SeedError> {
+        seed: &SeedSpec,
+        on_progress: &(dyn Fn(PackProgress) + Sync),
+        events: &(dyn Fn(StoreEvent) + Sync),
+    ) -> Result<SeededRelease, SeedError> {
         if let Some(job) = seed.job {
-            return self.pack_for_job(seed, job, note);
+            return self.pack_for_job(seed, job, on_progress);
         }
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
         let named = check_runnable(&seed.source, self.has_adopted_unit())?;
         if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
             release::check(self.credentials.newest(publisher.credential()), service)?;
         }
-        let request = self.request(seed)?;
-        let is_signed =
-            |it: &Packed| release::verify(&it.signed, self.mesh, &self.credentials).is_ok();
+        let request = self.pack_request(seed)?;
+        let is_signed = |packed: &PackedRelease| {
+            release::verify(&packed.signed, self.mesh, &self.credentials).is_ok()
+        };
         let offered = Cell::new(None);
-        let offer = |packed: &Packed| {
+        let offer = |packed: &PackedRelease| {
             if self.check_level(&packed.signed).is_ok() {
                 let signed = packed.signed.clone();
                 let header =
                     if is_signed(packed) { signed } else { publisher.sign_frame(signed.bytes) };
                 offered.set(Some(packed.id));
-                tell(StoreEvent::Offered { header, contents: contents_of(&packed.manifest) });
+                events(StoreEvent::Offered { header, contents: contents_of(&packed.manifest) });
             }
         };
         let withdraw = |error: &StoreError| {
             offered.get().into_iter().for_each(|release| {
-                tell(StoreEvent::Failed { release, reason: error.to_string() })
+                events(StoreEvent::Failed { release, reason: error.to_string() })
             });
         };
         let portioned = OnceLock::new();
         let send = &|signed, portion: Portion| {
             portioned.get_or_init(|| portion.service.clone());
-            tell(StoreEvent::Portion(PortionEvent::Cut(signed, portion)));
+            events(StoreEvent::Portion(PortionEvent::Cut(signed, portion)));
         };
         let end_portions = || {
-            portioned
-                .get()
-                .into_iter()
-                .for_each(|it| tell(StoreEvent::Portion(PortionEvent::ReadFinished(it.clone()))))
+            portioned.get().into_iter().for_each(|service| {
+                events(StoreEvent::Portion(PortionEvent::ReadFinished(service.clone())))
+            })
         };
-        let outlet = Outlet { seed: self.node, signer: publisher, send };
-        let packed = self.store.pack_and_offer(&request, note, Some(outlet), &|packed| {
+        let outlet = PortionSink { seed: self.node, signer: publisher, send };
+        let packed = self.store.pack_and_offer(&request, on_progress, Some(outlet), &|packed| {
             end_portions();
             offer(packed);
         });
@@ -329,16 +342,16 @@ impl SeedContext {
             tracing::warn!(count, first, "files lose their set-id or sticky bits in a release");
         }
         if is_signed(&packed) {
-            return Ok(Seeded { header: packed.signed, known: packed.was_staged });
+            return Ok(SeededRelease { header: packed.signed, already_staged: packed.was_staged });
         }
         let signed = publisher.sign_frame(packed.signed.bytes);
         let header =
             self.store.set_signatures(packed.id, signed.signatures).inspect_err(withdraw)?;
-        Ok(Seeded { header, known: packed.was_staged })
+        Ok(SeededRelease { header, already_staged: packed.was_staged })
     }
 
     /// Reads a release that was signed elsewhere. Only one that the mesh trusts is written to the disk.
-    fn import(&self, seed: &Seed) -> Result<Seeded, SeedError> {
+    fn import(&self, seed: &SeedSpec) -> Result<SeededRelease, SeedError> {
         let path = seed.source.display();
         if seed.service.is_some() || seed.version.is_some() {
             let text = format!("{path} was signed with its service and version; do not name them");
@@ -348,8 +361,9 @@ impl SeedContext {
         self.check_level(&file.signed)?;
         release::verify(&file.signed, self.mesh, &self.credentials)
             .and_then(|trusted| trusted.check_time(clock::wall()))?;
-        let (header, known) = self.store.import(file, &self.known, self.has_adopted_unit())?;
-        Ok(Seeded { header, known })
+        let (header, known) =
+            self.store.import(file, &self.known_releases, self.has_adopted_unit())?;
+        Ok(SeededRelease { header, already_staged: known })
     }
 }
 
@@ -382,7 +396,7 @@ mod tests {
 
     /// Otherwise a server would be taken out of service before the mistake is found.
     #[test]
-    fn a_directory_that_only_names_its_service_is_not_released() {
+    fn directory_without_a_way_to_run_the_service_is_rejected() {
         let (data, source) = (tempdir().unwrap(), tempdir().unwrap());
         std::fs::write(source.path().join("baton.toml"), "service = 'web'").unwrap();
         let (key, name) = (SecretKey::from_seed([1; 32]), "web1".parse().unwrap());
@@ -392,13 +406,13 @@ mod tests {
             node: NodeId(key.public()),
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),
-            known: Vec::new(),
+            known_releases: Vec::new(),
             level: Level::LOWEST,
-            engines: Engines::default(),
+            engines: ContainerEngines::default(),
             units: Vec::new(),
             has_converted: false,
         };
-        let seed = Seed {
+        let seed = SeedSpec {
             source: source.path().to_owned(),
             service: None,
             version: None,

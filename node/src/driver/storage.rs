@@ -12,29 +12,29 @@ use baton_rollout::agent::releases::{CheckScope, ManifestContents, StoreCommand,
 use tokio::sync::mpsc;
 
 use baton_files::error::StoreError;
-use baton_host::store::{Begun, Store};
+use baton_host::store::{BeginOutcome, Store};
 use baton_net::{BulkEvent, BulkFrame};
-use baton_service::container::Engines;
+use baton_service::container::ContainerEngines;
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.
-const STORED_MAX: usize = 256;
+const RESULTS_MAX: usize = 256;
 
 /// Bytes up to which waiting chunks are written before the loop is woken with their results.
-const GATHERED_BYTES: usize = 512 * 1024;
+const WRITE_BATCH_BYTES: usize = 512 * 1024;
 
 /// Result of the store's work.
 #[derive(Debug)]
-pub(super) enum Stored {
+pub(super) enum StoreResult {
     /// A command is done.
     Event(StoreEvent),
     /// A chunk is written.
-    Chunk { from: NodeId, object: ObjectId, index: u32 },
+    ChunkWritten { from: NodeId, object: ObjectId, index: u32 },
     /// A chunk does not match its hash.
     Corrupt { from: NodeId, object: ObjectId, index: u32 },
 }
 
 /// Task for the store.
-enum Job {
+enum StoreJob {
     Command(StoreCommand),
     Chunk(BulkEvent),
 }
@@ -42,22 +42,24 @@ enum Job {
 /// Starts the thread that does all writing, in order. Returns the channels for its commands and its results.
 pub(super) fn start(
     store: Arc<Store>,
-    engines: Engines,
+    engines: ContainerEngines,
     mut chunks: mpsc::Receiver<BulkEvent>,
-) -> std::io::Result<(mpsc::UnboundedSender<StoreCommand>, mpsc::Receiver<Stored>)> {
+) -> std::io::Result<(mpsc::UnboundedSender<StoreCommand>, mpsc::Receiver<StoreResult>)> {
     // Each release has at most one command under way, which limits the queue. The loop must never wait for the
     // store, which may itself wait for the loop.
-    let (commands, mut commanded) = mpsc::unbounded_channel::<StoreCommand>();
-    let (tell, stored) = mpsc::channel(STORED_MAX);
-    let checks = start_checker(Arc::clone(&store), tell.clone())?;
+    let (commands, mut command_rx) = mpsc::unbounded_channel::<StoreCommand>();
+    let (result_tx, stored) = mpsc::channel(RESULTS_MAX);
+    let checks = start_checker(Arc::clone(&store), result_tx.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     std::thread::Builder::new().name("store".to_owned()).spawn(move || {
-        while let Some(job) = runtime.block_on(next_job(&mut commanded, &mut chunks)) {
+        while let Some(job) = runtime.block_on(next_job(&mut command_rx, &mut chunks)) {
             let results = match job {
-                Job::Command(command) => Vec::from_iter(apply(&store, &engines, &checks, command)),
-                Job::Chunk(chunk) => write_waiting(&store, chunk, &mut chunks),
+                StoreJob::Command(command) => {
+                    Vec::from_iter(apply(&store, &engines, &checks, command))
+                }
+                StoreJob::Chunk(chunk) => write_batch(&store, chunk, &mut chunks),
             };
-            if results.into_iter().any(|result| tell.blocking_send(result).is_err()) {
+            if results.into_iter().any(|result| result_tx.blocking_send(result).is_err()) {
                 return;
             }
         }
@@ -69,36 +71,37 @@ pub(super) fn start(
 async fn next_job(
     commands: &mut mpsc::UnboundedReceiver<StoreCommand>,
     chunks: &mut mpsc::Receiver<BulkEvent>,
-) -> Option<Job> {
+) -> Option<StoreJob> {
     tokio::select! {
-        command = commands.recv() => command.map(Job::Command),
-        chunk = chunks.recv() => chunk.map(Job::Chunk),
+        command = commands.recv() => command.map(StoreJob::Command),
+        chunk = chunks.recv() => chunk.map(StoreJob::Chunk),
     }
 }
 
 /// Starts the thread that checks releases. It only reads, so chunks need not wait for it.
 fn start_checker(
     store: Arc<Store>,
-    tell: mpsc::Sender<Stored>,
+    result_tx: mpsc::Sender<StoreResult>,
 ) -> std::io::Result<Sender<(ReleaseId, CheckScope)>> {
     let (checks, releases) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("check".to_owned()).spawn(move || {
         for (release, scope) in releases {
-            let damage = damage(&store, release, scope);
+            let damage = find_damage(&store, release, scope);
             damage
                 .iter()
                 .for_each(|damage| tracing::warn!(release = release.short(), damage, "repairing"));
-            let _ = tell.blocking_send(Stored::Event(StoreEvent::Checked { release, damage }));
+            let _ = result_tx
+                .blocking_send(StoreResult::Event(StoreEvent::Checked { release, damage }));
         }
     })?;
     Ok(checks)
 }
 
 /// Checks a release, and describes its damage.
-pub(super) fn damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
+pub(super) fn find_damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
     let damaged = match scope {
         CheckScope::All => store.check(release),
-        CheckScope::Unverified => store.check_doubtful(release),
+        CheckScope::Unverified => store.check_changed(release),
     };
     match damaged.as_deref() {
         Ok([]) => None,
@@ -112,15 +115,15 @@ pub(super) fn damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Op
 
 fn apply(
     store: &Arc<Store>,
-    engines: &Engines,
+    engines: &ContainerEngines,
     checks: &Sender<(ReleaseId, CheckScope)>,
     command: StoreCommand,
-) -> Option<Stored> {
+) -> Option<StoreResult> {
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();
-            match store.with_room(|| store.begin(&header)) {
-                Ok(Begun::Staged) if store.header(release).is_ok_and(|it| it != header) => {
+            match store.retry_after_purge(|| store.begin(&header)) {
+                Ok(BeginOutcome::Staged) if store.header(release).is_ok_and(|it| it != header) => {
                     let contents = store
                         .set_signatures(release, header.signatures.clone())
                         .and_then(|_| contents(store, release));
@@ -138,7 +141,7 @@ fn apply(
             }
         }
         StoreCommand::Prepare { release } => {
-            (release, store.with_room(|| prepare(store, engines, release)))
+            (release, store.retry_after_purge(|| prepare(store, engines, release)))
         }
         StoreCommand::Seal { release } => {
             let sealed = store.seal(release).map(|()| engines.load(store, release));
@@ -153,7 +156,7 @@ fn apply(
             let reserved = reserved.inspect_err(
                 |error| tracing::warn!(%error, "chunks wait until their release is whole"),
             );
-            return reserved.ok()?.then_some(Stored::Event(StoreEvent::Portion(
+            return reserved.ok()?.then_some(StoreResult::Event(StoreEvent::Portion(
                 PortionEvent::Reserved(id, portion),
             )));
         }
@@ -167,7 +170,7 @@ fn apply(
             return None;
         }
     };
-    Some(Stored::Event(result.unwrap_or_else(|error| failed(release, &error))))
+    Some(StoreResult::Event(result.unwrap_or_else(|error| failure_event(release, &error))))
 }
 
 /// Removes releases. Another thread deletes their files, so that the next release does not wait for that.
@@ -179,7 +182,7 @@ fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
     }
 }
 
-fn failed(release: ReleaseId, error: &StoreError) -> StoreEvent {
+fn failure_event(release: ReleaseId, error: &StoreError) -> StoreEvent {
     tracing::error!(%error, "store");
     let reason = error.to_string();
     match error.missing_bytes() {
@@ -200,7 +203,11 @@ pub(super) fn contents_of(manifest: &Manifest) -> ManifestContents {
     }
 }
 
-fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<StoreEvent, StoreError> {
+fn prepare(
+    store: &Store,
+    engines: &ContainerEngines,
+    release: ReleaseId,
+) -> Result<StoreEvent, StoreError> {
     let prepared = store.prepare(release)?;
     engines.check_space(store, &prepared)?;
     let have = prepared.present;
@@ -208,25 +215,25 @@ fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<Store
 }
 
 /// Writes a chunk, and some that wait behind it.
-fn write_waiting(
+fn write_batch(
     store: &Store,
     first: BulkEvent,
     chunks: &mut mpsc::Receiver<BulkEvent>,
-) -> Vec<Stored> {
+) -> Vec<StoreResult> {
     let (mut next, mut bytes, mut results) = (Some(first), 0, Vec::new());
     while let Some(chunk) = next.take() {
         bytes += chunk.frame.bytes.len();
-        results.extend(write(store, chunk));
-        if bytes < GATHERED_BYTES && results.len() < STORED_MAX {
+        results.extend(write_chunk(store, chunk));
+        if bytes < WRITE_BATCH_BYTES && results.len() < RESULTS_MAX {
             next = chunks.try_recv().ok();
         }
     }
     results
 }
 
-fn write(store: &Store, chunk: BulkEvent) -> Option<Stored> {
+fn write_chunk(store: &Store, chunk: BulkEvent) -> Option<StoreResult> {
     // The queue's room is held until the chunk is written.
-    let BulkEvent { from, frame, room: _room } = chunk;
+    let BulkEvent { from, frame, queue_permit: _room } = chunk;
     let BulkFrame { release, manifest, index, bytes } = frame;
     let part = if manifest { ReleasePart::Manifest } else { ReleasePart::Content };
     let object = ObjectId { release, part };
@@ -235,21 +242,27 @@ fn write(store: &Store, chunk: BulkEvent) -> Option<Stored> {
         ReleasePart::Content => store.write_chunk(release, index, &bytes),
     };
     match written {
-        Ok(_) => Some(Stored::Chunk { from, object, index }),
-        Err(StoreError::WrongBytes { .. }) => Some(Stored::Corrupt { from, object, index }),
+        Ok(_) => Some(StoreResult::ChunkWritten { from, object, index }),
+        Err(StoreError::ChunkHashMismatch { .. }) => {
+            Some(StoreResult::Corrupt { from, object, index })
+        }
         // The release was dropped, so nobody waits for it.
         Err(StoreError::Unknown(_) | StoreError::NoManifest(_)) => None,
         // A full disk is no exception: many chunks fail at once, and the next attempt finds out how much room
         // is missing.
         Err(error) => {
             let reason = error.to_string();
-            Some(Stored::Event(StoreEvent::Failed { release, reason }))
+            Some(StoreResult::Event(StoreEvent::Failed { release, reason }))
         }
     }
 }
 
 /// Reads a chunk and verifies it. Blocks.
-pub(super) fn read(store: &Store, object: ObjectId, index: u32) -> Result<Vec<u8>, StoreError> {
+pub(super) fn read_chunk(
+    store: &Store,
+    object: ObjectId,
+    index: u32,
+) -> Result<Vec<u8>, StoreError> {
     match object.part {
         ReleasePart::Manifest => store.read_manifest_piece(object.release, index),
         ReleasePart::Content => store.read_chunk(object.release, index),
@@ -266,7 +279,7 @@ mod tests {
 
     /// Without a receipt the sender would send the chunk again, until the release is deleted.
     #[test]
-    fn a_chunk_of_a_release_that_is_staged_gets_a_receipt() {
+    fn chunk_of_a_staged_release_gets_a_receipt() {
         let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(source.path().join("data"), "some bytes").unwrap();
         let store = Store::open(data.path()).unwrap();
@@ -285,16 +298,16 @@ mod tests {
         let from = NodeId([1; 32]);
         for part in [ReleasePart::Manifest, ReleasePart::Content] {
             let manifest = part == ReleasePart::Manifest;
-            let bytes = read(&store, ObjectId { release, part }, 0).unwrap();
+            let bytes = read_chunk(&store, ObjectId { release, part }, 0).unwrap();
             let event = |bytes: Vec<u8>| BulkEvent {
                 from,
                 frame: BulkFrame { release, manifest, index: 0, bytes: bytes.into() },
-                room: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+                queue_permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
             };
-            let good = write(&store, event(bytes));
-            assert!(matches!(good, Some(Stored::Chunk { index: 0, .. })), "{good:?}");
-            let bad = write(&store, event(b"others".to_vec()));
-            assert!(matches!(bad, Some(Stored::Corrupt { .. })), "{bad:?}");
+            let good = write_chunk(&store, event(bytes));
+            assert!(matches!(good, Some(StoreResult::ChunkWritten { index: 0, .. })), "{good:?}");
+            let bad = write_chunk(&store, event(b"others".to_vec()));
+            assert!(matches!(bad, Some(StoreResult::Corrupt { .. })), "{bad:?}");
         }
     }
 }

@@ -34,9 +34,9 @@ fn init(data_dir: &Path) {
 }
 
 /// Runs a node until it leads its log.
-async fn live(data_dir: &Path) -> Result<(), NodeError> {
+async fn run_until_leader(data_dir: &Path) -> Result<(), NodeError> {
     let (handle, node) = loop {
-        match start(config(data_dir), ShimProgram::default(), Box::new(|_, _, _| QueryReply::Never))
+        match start(config(data_dir), ShimCommand::default(), Box::new(|_, _, _| QueryReply::Never))
             .await
         {
             // The threads of the previous run may not have closed its files yet.
@@ -47,7 +47,7 @@ async fn live(data_dir: &Path) -> Result<(), NodeError> {
         }
     };
     let leads = async {
-        while handle.look(|node, _| node.is_leader()).await != Some(true) {
+        while handle.inspect(|node, _| node.is_leader()).await != Some(true) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -62,26 +62,26 @@ async fn live(data_dir: &Path) -> Result<(), NodeError> {
 }
 
 #[tokio::test]
-async fn a_founder_without_its_state_founds_no_second_log() {
+async fn founder_that_lost_its_state_does_not_start_a_second_log() {
     let dir = tempdir().unwrap();
     init(dir.path());
-    live(dir.path()).await.unwrap();
-    live(dir.path()).await.unwrap();
+    run_until_leader(dir.path()).await.unwrap();
+    run_until_leader(dir.path()).await.unwrap();
     std::fs::remove_file(dir.path().join(STATE_FILE)).unwrap();
-    let error = live(dir.path()).await.unwrap_err();
+    let error = run_until_leader(dir.path()).await.unwrap_err();
     assert!(matches!(error, NodeError::StateGone(_)), "{error}");
     // The next start is refused too, despite the new state file.
-    let error = live(dir.path()).await.unwrap_err();
+    let error = run_until_leader(dir.path()).await.unwrap_err();
     assert!(error.to_string().contains("a new token"), "{error}");
 }
 
 #[tokio::test]
-async fn a_founder_that_ended_before_its_mark_makes_it_up() {
+async fn founder_writes_its_missing_marker_at_the_next_start() {
     let dir = tempdir().unwrap();
     init(dir.path());
-    live(dir.path()).await.unwrap();
+    run_until_leader(dir.path()).await.unwrap();
     std::fs::remove_file(dir.path().join("founded")).unwrap();
-    live(dir.path()).await.unwrap();
+    run_until_leader(dir.path()).await.unwrap();
     assert!(keys::has_founded(dir.path()).unwrap());
 }
 
@@ -94,7 +94,7 @@ async fn other_users_can_reach_releases_and_nothing_else() {
     // File as an earlier version has left it.
     std::fs::write(dir.path().join("store.lock"), "").unwrap();
     init(dir.path());
-    live(dir.path()).await.unwrap();
+    run_until_leader(dir.path()).await.unwrap();
     let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!([mode(""), mode("releases")], [0o711, 0o711]);
     assert_eq!([mode("store.lock"), mode(STATE_FILE)], [0o600, 0o600]);

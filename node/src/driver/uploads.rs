@@ -31,34 +31,34 @@ pub(super) struct Upload {
 
 /// Uploads that have not ended, by the ticket under which the network reports on them.
 pub(super) struct Uploads {
-    sender: Arc<Sender>,
-    under_way: BTreeMap<u64, Upload>,
+    sender: Arc<ChunkSender>,
+    in_progress: BTreeMap<u64, Upload>,
     last_ticket: u64,
 }
 
 /// Way of chunks from the disk to the network, which the loop and the reading threads share.
-struct Sender {
+struct ChunkSender {
     store: Arc<Store>,
     net: NetHandle,
     recent: RecentChunks,
-    reads: Mutex<Reads>,
+    reads: Mutex<ReadQueue>,
     failed: mpsc::UnboundedSender<u64>,
 }
 
 /// Uploads that wait for their bytes, and the number of threads that read them.
 #[derive(Default)]
-struct Reads {
+struct ReadQueue {
     waiting: VecDeque<(u64, Upload)>,
     threads: usize,
 }
 
-impl Sender {
-    fn reads(&self) -> MutexGuard<'_, Reads> {
+impl ChunkSender {
+    fn reads(&self) -> MutexGuard<'_, ReadQueue> {
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends waiting uploads until none is left. Blocks.
-    fn read_all(&self) {
+    fn drain_queue(&self) {
         let next = || {
             let mut reads = self.reads();
             let next = reads.waiting.pop_front();
@@ -71,7 +71,7 @@ impl Sender {
     }
 
     fn read(&self, Upload { object, index, .. }: Upload) -> Option<Arc<Vec<u8>>> {
-        self.recent.get(object, index).or_else(|| match storage::read(&self.store, object, index) {
+        self.recent.get(object, index).or_else(|| match storage::read_chunk(&self.store, object, index) {
             Ok(bytes) => {
                 let bytes = Arc::new(bytes);
                 self.recent.add(object, index, &bytes);
@@ -98,16 +98,16 @@ impl Uploads {
     /// to some hundreds, and with it this queue and that of the reads.
     pub(super) fn new(store: Arc<Store>, net: NetHandle) -> (Self, mpsc::UnboundedReceiver<u64>) {
         let (failed, failures) = mpsc::unbounded_channel();
-        let (recent, reads, under_way) = Default::default();
-        let sender = Arc::new(Sender { store, net, recent, reads, failed });
-        (Self { sender, under_way, last_ticket: 0 }, failures)
+        let (recent, reads, in_progress) = Default::default();
+        let sender = Arc::new(ChunkSender { store, net, recent, reads, failed });
+        (Self { sender, in_progress, last_ticket: 0 }, failures)
     }
 
     /// Sends a chunk, from memory or from the disk.
     pub(super) fn start(&mut self, upload: Upload) {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
-        self.under_way.insert(ticket, upload);
+        self.in_progress.insert(ticket, upload);
         if let Some(bytes) = self.sender.recent.get(upload.object, upload.index) {
             return self.sender.send(ticket, upload, Some(bytes));
         }
@@ -117,16 +117,16 @@ impl Uploads {
             reads.threads += 1;
             drop(reads);
             let sender = Arc::clone(&self.sender);
-            tokio::task::spawn_blocking(move || sender.read_all());
+            tokio::task::spawn_blocking(move || sender.drain_queue());
         }
     }
 
     /// Stops an upload, unless it has ended.
     pub(super) fn cancel(&mut self, upload: Upload) {
         let ticket =
-            self.under_way.iter().find(|(_, it)| **it == upload).map(|(ticket, _)| *ticket);
+            self.in_progress.iter().find(|(_, it)| **it == upload).map(|(ticket, _)| *ticket);
         if let Some(ticket) = ticket {
-            self.under_way.remove(&ticket);
+            self.in_progress.remove(&ticket);
             let mut reads = self.sender.reads();
             match reads.waiting.iter().position(|(it, _)| *it == ticket) {
                 Some(at) => _ = reads.waiting.remove(at),
@@ -136,18 +136,18 @@ impl Uploads {
     }
 
     /// Returns the upload that has ended; `None` if it was canceled or its receiver is gone.
-    pub(super) fn ended(&mut self, ticket: u64) -> Option<Upload> {
-        self.under_way.remove(&ticket)
+    pub(super) fn finish(&mut self, ticket: u64) -> Option<Upload> {
+        self.in_progress.remove(&ticket)
     }
 
     /// Forgets the chunks in memory, unless an upload is under way. Returns whether it has.
-    pub(super) fn rest(&self) -> bool {
-        self.under_way.is_empty().then(|| self.sender.recent.clear()).is_some()
+    pub(super) fn clear_cache_if_idle(&self) -> bool {
+        self.in_progress.is_empty().then(|| self.sender.recent.clear()).is_some()
     }
 
     /// Drops the uploads to a node that is gone.
-    pub(super) fn forget(&mut self, node: NodeId) {
-        self.under_way.retain(|_, upload| upload.to != node);
+    pub(super) fn cancel_all_to(&mut self, node: NodeId) {
+        self.in_progress.retain(|_, upload| upload.to != node);
         self.sender.reads().waiting.retain(|(_, upload)| upload.to != node);
     }
 }

@@ -18,32 +18,32 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use baton_api::http_client;
-use baton_balancer::reach::Target;
+use baton_balancer::address_probe::ProbeTarget;
 use baton_host::config::{GateCheck, GateConfig};
-use baton_host::program;
+use baton_host::executable;
 use baton_service::command;
 
 /// Exit code of a command that has found nothing for or against the release: `EX_TEMPFAIL` of `sysexits.h`.
-const INCONCLUSIVE: i32 = 75;
+const INCONCLUSIVE_EXIT_CODE: i32 = 75;
 
 /// Release that is measured, and the servers of its group.
 #[derive(Clone, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct GateTarget {
     pub(crate) group: GroupName,
     pub(crate) version: Option<Version>,
     /// Servers that run the release.
-    pub(crate) updated: Vec<Server>,
+    pub(crate) updated: Vec<GateServer>,
     /// Servers that do not run it yet.
-    pub(crate) others: Vec<Server>,
+    pub(crate) others: Vec<GateServer>,
     /// Green instances that wait for a switch.
-    pub(crate) green: Vec<Green>,
+    pub(crate) green: Vec<GreenInstance>,
     /// Age of the oldest data that says anything about the release.
     pub(crate) window: Duration,
 }
 
 /// Instance that waits for a switch.
 #[derive(Clone, Debug)]
-pub(crate) struct Green {
+pub(crate) struct GreenInstance {
     node: NodeId,
     announced: Vec<NodeAddress>,
     port: u16,
@@ -51,19 +51,19 @@ pub(crate) struct Green {
 
 /// Server, as metrics may name it.
 #[derive(Clone, Debug)]
-pub(crate) struct Server {
+pub(crate) struct GateServer {
     pub(crate) name: NodeName,
     /// Addresses for other nodes, as `host:port`.
     pub(crate) addresses: Vec<String>,
 }
 
-impl Subject {
+impl GateTarget {
     /// Returns the release that is rolled out on a group. Without a rollout, the first server stands for those that have it.
-    pub(crate) fn of(cluster: &ClusterState, group: &GroupName, window: Duration) -> Self {
+    pub(crate) fn for_group(cluster: &ClusterState, group: &GroupName, window: Duration) -> Self {
         let server = |node: NodeId| {
             let member = cluster.members().get(&node)?;
             let addresses = member.addresses.iter().map(NodeAddress::to_string).collect();
-            Some(Server { name: member.name.clone(), addresses })
+            Some(GateServer { name: member.name.clone(), addresses })
         };
         let servers = |nodes: Vec<NodeId>| -> Vec<_> {
             let mut servers: Vec<_> = nodes.into_iter().filter_map(server).collect();
@@ -83,50 +83,52 @@ impl Subject {
             version,
             updated,
             others,
-            green: green(cluster, group),
+            green: green_instances(cluster, group),
             window,
         }
     }
 }
 
 /// Returns the green instances of a group.
-fn green(cluster: &ClusterState, name: &GroupName) -> Vec<Green> {
-    let group =
-        cluster.groups().get(name).filter(|it| it.active().is_some_and(Rollout::is_preparing));
+fn green_instances(cluster: &ClusterState, name: &GroupName) -> Vec<GreenInstance> {
+    let group = cluster
+        .groups()
+        .get(name)
+        .filter(|group| group.active().is_some_and(Rollout::is_preparing));
     let Some(group) = group else { return Vec::new() };
     let green = |node: NodeId| {
         let member = group.members.get(&node).filter(|member| member.prepared)?;
         let announced = cluster.members().get(&node)?.addresses.clone();
-        Some(Green { node, announced, port: member.ports.for_slot(member.green_slot)? })
+        Some(GreenInstance { node, announced, port: member.ports.for_slot(member.green_slot)? })
     };
     group.counted().filter_map(green).collect()
 }
 
-impl Green {
+impl GreenInstance {
     /// Returns where this node reaches the instance, as `host:port`.
     async fn address(&self) -> Option<String> {
         let announced = self.announced.iter().map(NodeAddress::as_str).collect();
         let ports = Ports { service: Some(self.port), ..Ports::default() };
-        let at = Target { node: self.node, announced, ports }
-            .choose(None, AddressPreference::KeepCurrent)
+        let at = ProbeTarget { node: self.node, announced, ports }
+            .choose_address(None, AddressPreference::KeepCurrent)
             .await;
         Some(format!("{}:{}", host_of(self.announced.get(at)?.as_str()), self.port))
     }
 }
 
-impl Server {
+impl GateServer {
     fn hosts(&self) -> impl Iterator<Item = &str> {
         self.addresses.iter().filter_map(|it| it.rsplit_once(':')).map(|(host, _)| host)
     }
 }
 
 /// Measures a gate once.
-pub(crate) async fn measure(gate: &GateConfig, subject: &Subject) -> GateResult {
+pub(crate) async fn measure(gate: &GateConfig, target: &GateTarget) -> GateResult {
     let result = async {
         match &gate.check {
-            GateCheck::Prometheus(check) => prometheus::measure(check, subject).await,
-            GateCheck::Command(words) => run(words, subject).await,
-            GateCheck::Http(address) => get(address).await,
+            GateCheck::Prometheus(check) => prometheus::measure(check, target).await,
+            GateCheck::Command(argv) => run_command(argv, target).await,
+            GateCheck::Http(address) => http_get(address).await,
         }
     };
     timeout(gate.timeout, result).await.unwrap_or_else(|_| GateResult::Inconclusive {
@@ -134,38 +136,41 @@ pub(crate) async fn measure(gate: &GateConfig, subject: &Subject) -> GateResult 
     })
 }
 
-async fn run(words: &[String], subject: &Subject) -> GateResult {
-    let names = |servers: &[Server]| {
+async fn run_command(argv: &[String], target: &GateTarget) -> GateResult {
+    let names = |servers: &[GateServer]| {
         let names: Vec<_> = servers.iter().map(|server| server.name.as_str()).collect();
         names.join(" ")
     };
-    let (program, arguments) = words.split_first().map_or(("", words), |(it, rest)| (it, rest));
-    let green = join_all(subject.green.iter().map(Green::address)).await;
+    let (program, arguments) = argv.split_first().map_or(("", argv), |(it, rest)| (it, rest));
+    let green = join_all(target.green.iter().map(GreenInstance::address)).await;
     let mut command = Command::new(program);
     command
         .args(arguments)
         .env_clear()
-        .envs(program::environment())
-        .env("BATON_GROUP", subject.group.as_str())
-        .env("BATON_VERSION", subject.version.as_ref().map_or("", Version::as_str))
+        .envs(executable::environment())
+        .env("BATON_GROUP", target.group.as_str())
+        .env("BATON_VERSION", target.version.as_ref().map_or("", Version::as_str))
         .env("BATON_GREEN", Vec::from_iter(green.into_iter().flatten()).join(" "))
-        .env("BATON_UPDATED", names(&subject.updated))
-        .env("BATON_OTHERS", names(&subject.others));
-    let ended = match command::run(command).await {
-        Ok(ended) => ended,
+        .env("BATON_UPDATED", names(&target.updated))
+        .env("BATON_OTHERS", names(&target.others));
+    let output = match command::run(command).await {
+        Ok(output) => output,
         Err(error) => return GateResult::Inconclusive { reason: format!("{program}: {error}") },
     };
-    match ended.status.code() {
-        Some(0) => GateResult::Passed { finding: ended.to_string() },
-        Some(INCONCLUSIVE) | None => GateResult::Inconclusive { reason: ended.to_string() },
-        Some(_) => GateResult::Failed { finding: ended.to_string() },
+    match output.status.code() {
+        Some(0) => GateResult::Passed { finding: output.to_string() },
+        Some(INCONCLUSIVE_EXIT_CODE) | None => {
+            GateResult::Inconclusive { reason: output.to_string() }
+        }
+        Some(_) => GateResult::Failed { finding: output.to_string() },
     }
 }
 
-async fn get(address: &str) -> GateResult {
-    let answer =
-        async { http_client::client()?.get(address).send().await.map_err(http_client::reason) };
-    match answer.await.map(|answer| answer.status().as_u16()) {
+async fn http_get(address: &str) -> GateResult {
+    let response = async {
+        http_client::client()?.get(address).send().await.map_err(http_client::describe_error)
+    };
+    match response.await.map(|response| response.status().as_u16()) {
         Ok(status @ 200..300) => GateResult::Passed { finding: format!("status {status}") },
         Ok(status) => GateResult::Failed { finding: format!("status {status}") },
         Err(error) => GateResult::Inconclusive { reason: format!("no answer: {error}") },
@@ -178,9 +183,9 @@ mod tests {
 
     use super::*;
 
-    async fn ended(script: &str, timeout: Duration) -> GateResult {
-        let server = |name: &str| Server { name: name.parse().unwrap(), addresses: Vec::new() };
-        let subject = Subject {
+    async fn measure_script(script: &str, timeout: Duration) -> GateResult {
+        let server = |name: &str| GateServer { name: name.parse().unwrap(), addresses: Vec::new() };
+        let target = GateTarget {
             group: "web".parse().unwrap(),
             version: Some("v2".parse().unwrap()),
             updated: vec![server("web1")],
@@ -188,23 +193,23 @@ mod tests {
             window: Duration::from_secs(60),
             green: Vec::new(),
         };
-        let words = ["sh", "-c", script].map(str::to_owned).to_vec();
-        measure(&GateConfig { check: GateCheck::Command(words), timeout }, &subject).await
+        let argv = ["sh", "-c", script].map(str::to_owned).to_vec();
+        measure(&GateConfig { check: GateCheck::Command(argv), timeout }, &target).await
     }
 
     #[tokio::test]
-    async fn an_address_decides_by_its_status_and_a_redirect_is_no_pass() {
+    async fn http_gate_uses_the_status_and_fails_on_a_redirect() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             for status in ["204 No Content", "302 Found\r\nlocation: /", "500 Error"] {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let _ = stream.read(&mut [0; 1024]).await.unwrap();
-                let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let ask = async || get(&format!("http://user:secret@{address}/[1-3]")).await;
+        let ask = async || http_get(&format!("http://user:secret@{address}/[1-3]")).await;
         assert_eq!(ask().await, GateResult::Passed { finding: "status 204".to_owned() });
         for status in [302, 500] {
             let finding = format!("status {status}");
@@ -216,17 +221,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_decides_by_its_exit_code_and_only_in_time() {
+    async fn command_gate_uses_the_exit_code_and_is_inconclusive_on_timeout() {
         let minute = Duration::from_secs(60);
-        let told = "echo $BATON_GROUP $BATON_VERSION, $BATON_UPDATED, $BATON_OTHERS";
+        let script = "echo $BATON_GROUP $BATON_VERSION, $BATON_UPDATED, $BATON_OTHERS";
         let finding = "exit code 0: web v2, web1, web2 web3".to_owned();
-        assert_eq!(ended(told, minute).await, GateResult::Passed { finding });
+        assert_eq!(measure_script(script, minute).await, GateResult::Passed { finding });
         let finding = "exit code 3: 7 errors".to_owned();
-        assert_eq!(ended("echo 7 errors; exit 3", minute).await, GateResult::Failed { finding });
+        assert_eq!(
+            measure_script("echo 7 errors; exit 3", minute).await,
+            GateResult::Failed { finding }
+        );
         let short = Duration::from_millis(50);
         for (script, timeout) in [("exit 75", minute), ("kill -9 $$", minute), ("sleep 60", short)]
         {
-            let result = ended(script, timeout).await;
+            let result = measure_script(script, timeout).await;
             assert!(matches!(result, GateResult::Inconclusive { .. }), "{script}: {result}");
         }
     }

@@ -4,44 +4,45 @@ use baton_rollout::agent::gates::GateResult;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Server, Subject};
+use super::{GateServer, GateTarget};
 use baton_api::http_client;
 use baton_host::config::PrometheusCheck;
 
 /// Asks the server, and judges its answers.
-pub(super) async fn measure(check: &PrometheusCheck, subject: &Subject) -> GateResult {
-    measured(check, subject).await.unwrap_or_else(|reason| GateResult::Inconclusive { reason })
+pub(super) async fn measure(check: &PrometheusCheck, target: &GateTarget) -> GateResult {
+    try_measure(check, target).await.unwrap_or_else(|reason| GateResult::Inconclusive { reason })
 }
 
-async fn measured(check: &PrometheusCheck, subject: &Subject) -> Result<GateResult, String> {
-    let ask = async |query: &str| {
-        let window = format!("{}s", subject.window.as_secs().max(1));
-        number(&check.server, &query.replace("${window}", &window)).await
+async fn try_measure(check: &PrometheusCheck, target: &GateTarget) -> Result<GateResult, String> {
+    let run_query = async |query: &str| {
+        let window = format!("{}s", target.window.as_secs().max(1));
+        query_number(&check.server, &query.replace("${window}", &window)).await
     };
-    for (whom, servers) in [("updated", &subject.updated), ("other", &subject.others)] {
-        let query = check.requests.replace("${servers}", &pattern(servers));
-        let count = ask(&query).await;
-        let count = count.map_err(|why| format!("the requests to the {whom} servers: {why}"))?;
+    for (side, servers) in [("updated", &target.updated), ("other", &target.others)] {
+        let query = check.requests.replace("${servers}", &instance_pattern(servers));
+        let count = run_query(&query).await;
+        let count =
+            count.map_err(|reason| format!("the requests to the {side} servers: {reason}"))?;
         if count < check.min_requests {
             return Err(format!(
-                "the {whom} servers had {} requests, and the gate needs {}",
+                "the {side} servers had {} requests, and the gate needs {}",
                 count.round(),
                 check.min_requests
             ));
         }
     }
-    let query = check.query.replace("${updated}", &pattern(&subject.updated));
-    let query = query.replace("${others}", &pattern(&subject.others));
-    let found = ask(&query).await?;
-    Ok(judge(check, found))
+    let query = check.query.replace("${updated}", &instance_pattern(&target.updated));
+    let query = query.replace("${others}", &instance_pattern(&target.others));
+    let value = run_query(&query).await?;
+    Ok(evaluate(check, value))
 }
 
-fn judge(check: &PrometheusCheck, found: f64) -> GateResult {
+fn evaluate(check: &PrometheusCheck, value: f64) -> GateResult {
     let PrometheusCheck { pass, fail, .. } = check;
-    let shown = (found * 10_000.0).round() / 10_000.0;
-    if fail.holds(found) {
+    let shown = (value * 10_000.0).round() / 10_000.0;
+    if fail.is_met(value) {
         GateResult::Failed { finding: format!("{shown} is {fail}") }
-    } else if pass.holds(found) {
+    } else if pass.is_met(value) {
         GateResult::Passed { finding: format!("{shown} is {pass}") }
     } else {
         let reason = format!("{shown} is neither {pass}, so that it would pass, nor {fail}");
@@ -50,15 +51,16 @@ fn judge(check: &PrometheusCheck, found: f64) -> GateResult {
 }
 
 /// Returns a regular expression for the label `instance` of these servers: a name or an address, and any port.
-fn pattern(servers: &[Server]) -> String {
-    let names = servers.iter().flat_map(|it| [it.name.as_str()].into_iter().chain(it.hosts()));
-    let names: Vec<_> = names.map(escaped).collect();
+fn instance_pattern(servers: &[GateServer]) -> String {
+    let names =
+        servers.iter().flat_map(|server| [server.name.as_str()].into_iter().chain(server.hosts()));
+    let names: Vec<_> = names.map(escape_regex).collect();
     format!("(?:{})(?::[0-9]+)?", names.join("|"))
 }
 
 /// Writes characters that have a meaning in regular expressions as classes. A backslash would have to be escaped again in
 /// a query.
-fn escaped(text: &str) -> String {
+fn escape_regex(text: &str) -> String {
     let letter = |c: char| match c {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ':') => c.to_string(),
         c => format!("[{c}]"),
@@ -66,24 +68,25 @@ fn escaped(text: &str) -> String {
     text.chars().map(letter).collect()
 }
 
-async fn number(server: &str, query: &str) -> Result<f64, String> {
+async fn query_number(server: &str, query: &str) -> Result<f64, String> {
     let request =
         http_client::client()?.post(format!("{server}/api/v1/query")).form(&[("query", query)]);
-    let answer =
-        async { http_client::text(request.send().await.map_err(http_client::reason)?).await };
-    read(&answer.await.map_err(|error| format!("Prometheus does not answer: {error}"))?)
+    let response = async {
+        http_client::read_text(request.send().await.map_err(http_client::describe_error)?).await
+    };
+    parse_number(&response.await.map_err(|error| format!("Prometheus does not answer: {error}"))?)
 }
 
 /// Answer of the API. Only the fields that are needed.
 #[derive(Deserialize)]
 #[serde(tag = "status", rename_all = "lowercase")]
-enum Answer {
-    Success { data: Data },
+enum QueryResponse {
+    Success { data: QueryData },
     Error { error: String },
 }
 
 #[derive(Deserialize)]
-struct Data {
+struct QueryData {
     #[serde(rename = "resultType")]
     kind: String,
     result: Value,
@@ -98,22 +101,24 @@ struct Series {
 }
 
 /// Returns the number in an answer of Prometheus.
-fn read(answer: &str) -> Result<f64, String> {
-    let strange = |error| format!("this is not an answer of Prometheus: {error}");
-    let Data { kind, result } = match serde_json::from_str(answer).map_err(strange)? {
-        Answer::Success { data } => data,
-        Answer::Error { error } => return Err(format!("Prometheus refuses the query: {error}")),
+fn parse_number(response: &str) -> Result<f64, String> {
+    let invalid = |error| format!("this is not an answer of Prometheus: {error}");
+    let QueryData { kind, result } = match serde_json::from_str(response).map_err(invalid)? {
+        QueryResponse::Success { data } => data,
+        QueryResponse::Error { error } => {
+            return Err(format!("Prometheus refuses the query: {error}"));
+        }
     };
     let (_, text) = match kind.as_str() {
-        "scalar" => serde_json::from_value(result).map_err(strange)?,
-        "vector" => only(serde_json::from_value(result).map_err(strange)?)?,
+        "scalar" => serde_json::from_value(result).map_err(invalid)?,
+        "vector" => single_sample(serde_json::from_value(result).map_err(invalid)?)?,
         _ => return Err(format!("the query returns a {kind}, and the gate needs a number")),
     };
     let number = text.parse().ok().filter(|number: &f64| number.is_finite());
     number.ok_or_else(|| format!("the query returns {text}, which is not a finite number"))
 }
 
-fn only(series: Vec<Series>) -> Result<Sample, String> {
+fn single_sample(series: Vec<Series>) -> Result<Sample, String> {
     match <[Series; 1]>::try_from(series) {
         Ok([series]) => Ok(series.value),
         Err(series) if series.is_empty() => Err("the query found no data".to_owned()),
@@ -137,26 +142,26 @@ mod tests {
 
     #[test]
     fn only_one_finite_number_is_a_result() {
-        assert_eq!(read(&vector(&["0.25"])), Ok(0.25));
+        assert_eq!(parse_number(&vector(&["0.25"])), Ok(0.25));
         let scalar = r#"{"status":"success","data":{"resultType":"scalar","result":[1,"3"]}}"#;
-        assert_eq!(read(scalar), Ok(3.0));
-        let why = |answer: &str| read(answer).unwrap_err();
-        assert!(why(&vector(&[])).contains("no data"));
-        assert!(why(&vector(&["1", "2"])).contains("2 series"));
-        assert!(why(&vector(&["NaN"])).contains("NaN"));
-        assert!(why(&vector(&["+Inf"])).contains("+Inf"));
+        assert_eq!(parse_number(scalar), Ok(3.0));
+        let reason = |response: &str| parse_number(response).unwrap_err();
+        assert!(reason(&vector(&[])).contains("no data"));
+        assert!(reason(&vector(&["1", "2"])).contains("2 series"));
+        assert!(reason(&vector(&["NaN"])).contains("NaN"));
+        assert!(reason(&vector(&["+Inf"])).contains("+Inf"));
         let matrix = r#"{"status":"success","data":{"resultType":"matrix","result":[]}}"#;
-        assert!(why(matrix).contains("a matrix"));
+        assert!(reason(matrix).contains("a matrix"));
         let error = r#"{"status":"error","errorType":"bad_data","error":"parse error"}"#;
-        assert!(why(error).contains("parse error"));
-        assert!(why("<html>").contains("not an answer of Prometheus"));
+        assert!(reason(error).contains("parse error"));
+        assert!(reason("<html>").contains("not an answer of Prometheus"));
     }
 
     #[test]
     fn servers_are_found_by_name_or_address() {
         let addresses = vec!["10.0.0.1:7400".to_owned(), "[2001:db8::1]:7400".to_owned()];
-        let server = Server { name: "web.1".parse().unwrap(), addresses };
+        let server = GateServer { name: "web.1".parse().unwrap(), addresses };
         let expected = "(?:web[.]1|10[.]0[.]0[.]1|[[]2001:db8::1[]])(?::[0-9]+)?";
-        assert_eq!(pattern(&[server]), expected);
+        assert_eq!(instance_pattern(&[server]), expected);
     }
 }

@@ -9,18 +9,18 @@ use baton_protocol::node::Node;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
 use serde::Serialize;
 
-use baton_api::build_job::{BuildMessage, JobId, OFFERED_MAX, Step};
-use baton_api::exit::Failed;
-use baton_host::build_job::{self, Job, Spec, Task};
+use baton_api::build_job::{BuildJobRequest, BuildMessage, JobId, OFFERED_CHUNKS_MAX};
+use baton_api::exit::CommandError;
+use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask};
 use baton_host::clock;
 use baton_host::config::Config;
-use baton_source::upload::cache::Cache;
+use baton_source::upload::cache::UploadCache;
 
 /// Calls that are answered at once.
-pub(super) const CALLS_MAX: usize = 32;
+pub(super) const CONCURRENT_CALLS_MAX: usize = 32;
 
 /// Call whose key may build here.
-struct Granted {
+struct AuthorizedCall {
     key: Credential,
     group: GroupName,
     body: Vec<u8>,
@@ -28,76 +28,84 @@ struct Granted {
 }
 
 /// Checks a call, and returns the work that answers it. That blocks. The answer is a `Result`, with the type that belongs to the step.
-pub(super) fn check(
+pub(super) fn authorize(
     frame: &[u8],
-    this: &Node,
+    node: &Node,
 ) -> impl FnOnce(&Config) -> (LogIndex, BuildMessage) + use<> {
-    let granted =
-        codec::decode(frame).map_err(Failed::refused).and_then(|call: SignedBuildRequest| {
-            let key = this.cluster().check_build_request(clock::wall(), this.id(), &call).map_err(
-                |refusal| {
+    let authorized =
+        codec::decode(frame).map_err(CommandError::refused).and_then(|call: SignedBuildRequest| {
+            let key = node.cluster().check_build_request(clock::wall(), node.id(), &call).map_err(
+                |rejection| {
                     // A daemon that has just started may not know the rights of a new key yet, so the command tries again.
-                    let failed = if this.agent().has_current_log() {
-                        Failed::refused
+                    let failed = if node.agent().has_current_log() {
+                        CommandError::refused
                     } else {
-                        Failed::error
+                        CommandError::error
                     };
-                    failed(baton_api::with_todays_names(refusal))
+                    failed(baton_api::with_current_names(rejection))
                 },
             )?;
-            let variables = this.compare_builds(&call.group).keys();
-            Ok(Granted { key, group: call.group, body: call.body, variables })
+            let variables = node.compare_builds(&call.group).keys();
+            Ok(AuthorizedCall { key, group: call.group, body: call.body, variables })
         });
-    let applied = this.cluster().applied();
+    let applied = node.cluster().applied();
     move |config| {
-        let answer = granted.and_then(|granted| granted.answer(config));
-        (applied, answer.unwrap_or_else(|failed| encoded::<()>(Err(failed))))
+        let response = authorized.and_then(|authorized| authorized.execute(config));
+        (applied, response.unwrap_or_else(|failed| encode_response::<()>(Err(failed))))
     }
 }
 
-fn encoded<T: Serialize>(answer: Result<T, Failed>) -> BuildMessage {
-    BuildMessage::of(&codec::encode(&answer))
+fn encode_response<T: Serialize>(response: Result<T, CommandError>) -> BuildMessage {
+    BuildMessage::from_frame(&codec::encode(&response))
 }
 
-impl Granted {
-    fn answer(self, config: &Config) -> Result<BuildMessage, Failed> {
-        Ok(match codec::decode(&self.body).map_err(Failed::refused)? {
-            Step::Offer(chunks) if chunks.len() <= OFFERED_MAX => {
-                let cache = Cache::of_key(self.key.key)?;
-                encoded(Ok(Vec::from_iter(chunks.into_iter().map(|hash| cache.lacks(hash)))))
+impl AuthorizedCall {
+    fn execute(self, config: &Config) -> Result<BuildMessage, CommandError> {
+        Ok(match codec::decode(&self.body).map_err(CommandError::refused)? {
+            BuildJobRequest::Offer(chunks) if chunks.len() <= OFFERED_CHUNKS_MAX => {
+                let cache = UploadCache::for_key(self.key.key)?;
+                encode_response(Ok(Vec::from_iter(
+                    chunks.into_iter().map(|hash| cache.is_missing(hash)),
+                )))
             }
-            Step::Put(chunks) if chunks.len() <= OFFERED_MAX => {
-                let stored = Cache::of_key(self.key.key)?.put_for_key(&chunks);
-                encoded(
-                    stored.map_err(|error| {
-                        Failed::refused(format!("the upload has failed: {error}"))
-                    }),
-                )
+            BuildJobRequest::Put(chunks) if chunks.len() <= OFFERED_CHUNKS_MAX => {
+                let stored = UploadCache::for_key(self.key.key)?.put_for_key(&chunks);
+                encode_response(stored.map_err(|error| {
+                    CommandError::refused(format!("the upload has failed: {error}"))
+                }))
             }
-            Step::Offer(_) | Step::Put(_) => {
-                return Err(Failed::refused("the call has too many chunks"));
+            BuildJobRequest::Offer(_) | BuildJobRequest::Put(_) => {
+                return Err(CommandError::refused("the call has too many chunks"));
             }
-            Step::Submit(submission) => {
-                Cache::trim_keys();
+            BuildJobRequest::Submit(submission) => {
+                UploadCache::trim_keys();
                 let fingerprint =
                     serde_json::to_string(&(&self.group, &submission, &self.variables))
-                        .map_err(Failed::error)?;
+                        .map_err(CommandError::error)?;
                 tracing::info!(key = %self.key.name, group = %self.group, "a key submits a build");
-                let spec =
-                    Spec { fingerprint, task: Task::ForKey(self.key, self.group, submission) };
-                encoded(Ok(build_job::submit(&spec, (&config.data_dir, &config.api_socket))?.0))
+                let spec = BuildJobSpec {
+                    fingerprint,
+                    task: BuildTask::ForKey(self.key, self.group, submission),
+                };
+                encode_response(Ok(build_job::submit(
+                    &spec,
+                    (&config.data_dir, &config.api_socket),
+                )?
+                .0))
             }
-            Step::Watch(id, from) => {
-                let job = self.own_job(id)?;
-                encoded(job.note_poll().and_then(|()| job.progress(from)))
+            BuildJobRequest::Watch(id, from) => {
+                let job = self.job_of_key(id)?;
+                encode_response(job.record_poll().and_then(|()| job.progress(from)))
             }
-            Step::Sign(id, header) => encoded(self.own_job(id)?.sign(&header)),
-            Step::Cancel(id) => encoded(self.own_job(id)?.cancel()),
+            BuildJobRequest::Sign(id, header) => {
+                encode_response(self.job_of_key(id)?.store_signature(&header))
+            }
+            BuildJobRequest::Cancel(id) => encode_response(self.job_of_key(id)?.cancel()),
         })
     }
 
-    fn own_job(&self, id: JobId) -> Result<Job, Failed> {
-        let is_own = Job(id).spec().is_some_and(|spec| spec.task.key() == Some(self.key.key));
-        is_own.then_some(Job(id)).ok_or_else(|| Failed::refused("the server no longer has this build, as after a reboot; run the same command again"))
+    fn job_of_key(&self, id: JobId) -> Result<BuildJob, CommandError> {
+        let is_own = BuildJob(id).spec().is_some_and(|spec| spec.task.key() == Some(self.key.key));
+        is_own.then_some(BuildJob(id)).ok_or_else(|| CommandError::refused("the server no longer has this build, as after a reboot; run the same command again"))
     }
 }

@@ -11,79 +11,84 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
-use crate::monitor::query::Query;
-use baton_api::text::named;
-use baton_api::view::Plan;
+use crate::monitor::query::NodeQuery;
+use baton_api::text::list_paths;
+use baton_api::view::RolloutPlan;
 use baton_host::config::Config;
 use baton_service::container::rescue;
-use baton_service::container::stray::{self, StrayDatabase, Unreadable};
-use baton_service::fitness::Needs;
+use baton_service::container::stray::{self, InspectionError, StrayDatabase};
+use baton_service::preflight::PreflightRequirements;
 
 /// Time limit for an answer. Without overlayfs, an engine compares the whole container with its image.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Paths that an advised command names.
-const ADVISED_MAX: usize = 10;
+const SUGGESTED_PATHS_MAX: usize = 10;
 
-type Answer = Result<Vec<StrayDatabase>, Unreadable>;
+type DatabasesResponse = Result<Vec<StrayDatabase>, InspectionError>;
 
 /// Question to one server.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct DatabasesQuery {
     databases_of: GroupName,
     /// Paths whose databases are left out of the answer, which has a limited length.
     disposable: Vec<PathBuf>,
 }
 
-impl Question {
-    pub(super) async fn answer(self, config: &Config) -> Vec<u8> {
-        let answer: Answer = match config.groups.get(&self.databases_of) {
+impl DatabasesQuery {
+    pub(super) async fn respond(self, config: &Config) -> Vec<u8> {
+        let response: DatabasesResponse = match config.groups.get(&self.databases_of) {
             Some(settings) => stray::databases(settings, &self.disposable).await,
             None => Ok(Vec::new()),
         };
-        serde_json::to_vec(&answer).unwrap_or_default()
+        serde_json::to_vec(&response).unwrap_or_default()
     }
 }
 
-async fn ask(node: &NodeHandle, question: &Question, server: NodeId) -> Answer {
-    let question = Query::Databases(question.clone()).encode();
-    let answer = node.ask(server, question, ANSWER_TIMEOUT).await;
-    let answer = answer.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    answer.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?
+async fn query_server(
+    node: &NodeHandle,
+    query: &DatabasesQuery,
+    server: NodeId,
+) -> DatabasesResponse {
+    let query = NodeQuery::Databases(query.clone()).encode();
+    let response = node.query_node(server, query, QUERY_TIMEOUT).await;
+    let response = response.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    response.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?
 }
 
 /// Adds the databases that these servers would discard to a plan: as a refusal if the group protects them, and as a warning otherwise.
-pub(super) async fn add_to(
-    plan: &mut Plan,
+pub(super) async fn add_to_plan(
+    plan: &mut RolloutPlan,
     node: &NodeHandle,
     group: &GroupName,
     servers: Vec<(NodeId, String)>,
-    needs: &Needs,
+    requirements: &PreflightRequirements,
 ) {
     let name = group.clone();
-    let known = node.look(move |this, _| {
-        let group = this.cluster().groups().get(&name)?;
+    let snapshot = node.inspect(move |state, _| {
+        let group = state.cluster().groups().get(&name)?;
         Some((group.protects_databases, group.settings.definition.clone().unwrap_or_default()))
     });
-    let Some((protects, definition)) = known.await.flatten() else { return };
+    let Some((protects, definition)) = snapshot.await.flatten() else { return };
     let is_lost = |database: &StrayDatabase| {
         let is_in_volume = database.is_of_service
-            && needs.volumes.iter().any(|volume| database.path.starts_with(volume));
+            && requirements.volumes.iter().any(|volume| database.path.starts_with(volume));
         !(database.is_in_persist || is_in_volume)
     };
     let disposable = definition.disposable.iter().flatten().map(PathBuf::from).collect();
-    let question = Question { databases_of: group.clone(), disposable };
-    let answers =
-        join_all(Vec::from_iter(servers.iter().map(|(id, _)| ask(node, &question, *id)))).await;
+    let query = DatabasesQuery { databases_of: group.clone(), disposable };
+    let responses =
+        join_all(Vec::from_iter(servers.iter().map(|(id, _)| query_server(node, &query, *id))))
+            .await;
     let (mut lost, mut holders, mut texts) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for ((_, server), answer) in servers.into_iter().zip(answers) {
-        match answer {
+    for ((_, server), response) in servers.into_iter().zip(responses) {
+        match response {
             Ok(found) if found.iter().any(is_lost) => {
                 lost.extend(found.into_iter().filter(is_lost));
                 holders.insert(server);
             }
             Ok(_) => {}
-            Err(Unreadable { why, unsaved }) => {
+            Err(InspectionError { why, unsaved }) => {
                 let text = format!(
                     "on {server}: baton cannot look for databases outside the container's volumes: {why}"
                 );
@@ -97,43 +102,43 @@ pub(super) async fn add_to(
         }
     }
     if !lost.is_empty() {
-        texts.push(loss(group, definition.layout.kind, &lost, holders));
+        texts.push(describe_loss(group, definition.layout.kind, &lost, holders));
     }
-    match protects && !needs.is_return && !texts.is_empty() {
+    match protects && !requirements.is_rollback && !texts.is_empty() {
         true => plan.discarded = Some(texts.join("\n")),
         false => plan.lost_data.extend(texts),
     }
 }
 
 /// Describes databases that the next containers would not get.
-fn loss(
+fn describe_loss(
     group: &GroupName,
     kind: Option<GroupKind>,
     lost: &[StrayDatabase],
     holders: BTreeSet<String>,
 ) -> String {
     let paths = Vec::from_iter(lost.iter().map(|database| database.path.clone()).collect_set());
-    let finding = format!(
+    let summary = format!(
         "on {}: a container has the SQLite database {} outside its volumes, so the next container does not get that data",
         Vec::from_iter(holders).join(", "),
-        named(&paths)
+        list_paths(&paths)
     );
-    let (remedies, copies) = (remedies(group, kind, lost, &paths), rescue::directory(group));
+    let (fixes, copies) = (describe_fixes(group, kind, lost, &paths), rescue::directory(group));
     format!(
-        "{finding}.\n{remedies}\nWhen a container stops, baton keeps a copy of such a database in {}, if it has at most 1 GiB and the disk has room",
+        "{summary}.\n{fixes}\nWhen a container stops, baton keeps a copy of such a database in {}, if it has at most 1 GiB and the disk has room",
         copies.display()
     )
 }
 
-fn remedies(
+fn describe_fixes(
     group: &GroupName,
     kind: Option<GroupKind>,
     lost: &[StrayDatabase],
     paths: &[PathBuf],
 ) -> String {
     // A container chooses these names, and a person pastes the command.
-    let word = |values: Vec<String>| {
-        let list = Vec::from_iter(values.into_iter().take(ADVISED_MAX))
+    let shell_list = |values: Vec<String>| {
+        let list = Vec::from_iter(values.into_iter().take(SUGGESTED_PATHS_MAX))
             .join(",")
             .replace(char::is_control, "?");
         match list.chars().all(|sign| sign.is_ascii_alphanumeric() || "/._-,".contains(sign)) {
@@ -141,27 +146,30 @@ fn remedies(
             false => format!("'{}'", list.replace('\'', r"'\''")),
         }
     };
-    let directories =
-        lost.iter().filter_map(|database| database.persist(kind)).map(str::to_owned).collect_set();
+    let directories = lost
+        .iter()
+        .filter_map(|database| database.persist_argument(kind))
+        .map(str::to_owned)
+        .collect_set();
     let mut lines = Vec::new();
     if !directories.is_empty() {
         lines.push(format!(
             "To keep the data: baton group set {group} --persist {}",
-            word(directories.into_iter().collect())
+            shell_list(directories.into_iter().collect())
         ));
     }
     let unkept = lost
         .iter()
-        .filter(|database| database.persist(kind).is_none())
+        .filter(|database| database.persist_argument(kind).is_none())
         .map(|database| database.path.clone())
         .collect_set();
     if !unkept.is_empty() {
         lines.push(format!(
             "To keep {}, move it to a directory that has no files of the image, and make that a VOLUME. The steps are in baton's docs/reference/containers.md",
-            named(&Vec::from_iter(unkept))
+            list_paths(&Vec::from_iter(unkept))
         ));
     }
-    let paths = word(paths.iter().map(|path| path.display().to_string()).collect());
+    let paths = shell_list(paths.iter().map(|path| path.display().to_string()).collect());
     lines.push(format!(
         "If the service can do without the data: baton group set {group} --disposable {paths}"
     ));

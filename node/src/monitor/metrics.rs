@@ -15,34 +15,36 @@ use baton_rollout::agent::request_counts::RequestCount;
 use baton_rollout::monitor::event::EventKind;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
-use super::notifications::Deliveries;
+use super::notifications::DeliveryStats;
 use super::{Monitor, overview};
-use baton_api::finding::Finding;
-use baton_api::problem::Problem;
+use baton_api::error::ApiError;
+use baton_api::problems::Problem;
 use baton_api::view::{
-    self, GateState, GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status,
+    self, GateState, GroupView, MaintenanceState, MeshStatus, RolloutState, RolloutView,
+    ServiceState,
 };
 
 /// Answers a request of Prometheus.
-pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, Problem> {
-    let (status, mut own) =
-        monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
+pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, ApiError> {
+    let (status, mut local) =
+        monitor.inspect(|node, now| (view::status(node, now), local_state(node, now))).await?;
     // These need an answer of the leader, which thousands of servers must not ask for at each scrape.
-    if own.votes {
-        own.problems = Some(overview::status(&monitor).await?.problems);
+    if local.is_voter {
+        local.problems = Some(overview::status(&monitor).await?.problems);
     }
-    own.free_bytes = free_bytes(&monitor.node.data_dir);
-    own.events = EventKind::ALL.map(|kind| (kind, monitor.events.count(kind))).into();
-    own.deliveries = monitor.notifier.deliveries().clone();
+    local.free_bytes = free_bytes(&monitor.node.data_dir);
+    local.events = EventKind::ALL.map(|kind| (kind, monitor.events.count(kind))).into();
+    local.deliveries = monitor.notifier.deliveries().clone();
     let mesh = status.mesh.clone().unwrap_or_default();
-    let text =
-        Metrics { mesh, ..Metrics::default() }.collect(&status, &own).map_err(Problem::busy)?;
+    let text = MetricsBuilder { mesh, ..MetricsBuilder::default() }
+        .collect(&status, &local)
+        .map_err(ApiError::busy)?;
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
 /// Description of a metric.
 #[derive(Clone, Debug)]
-pub struct Description {
+pub struct MetricDescription {
     /// Name, without `baton_`.
     pub name: String,
     /// `gauge` or `counter`.
@@ -57,34 +59,36 @@ pub struct Description {
 ///
 /// # Errors
 /// Prometheus would refuse a metric.
-pub fn describe() -> prometheus::Result<Vec<Description>> {
-    let metrics = Metrics::default();
-    metrics.collect(&Status::default(), &Own::default())?;
+pub fn describe() -> prometheus::Result<Vec<MetricDescription>> {
+    let metrics = MetricsBuilder::default();
+    metrics.collect(&MeshStatus::default(), &LocalState::default())?;
     Ok(metrics.descriptions.take())
 }
 
 /// State of this server.
 #[derive(Default)]
-struct Own {
-    leads: bool,
-    votes: bool,
+struct LocalState {
+    is_leader: bool,
+    is_voter: bool,
     services: BTreeMap<GroupName, ServiceReport>,
     bytes_to_fetch: u64,
-    problems: Option<Vec<Finding>>,
+    problems: Option<Vec<Problem>>,
     free_bytes: Option<f64>,
     events: Vec<(EventKind, u64)>,
-    deliveries: BTreeMap<String, Deliveries>,
+    deliveries: BTreeMap<String, DeliveryStats>,
 }
 
-fn own(this: &Node, now: Instant) -> Own {
-    let services = this.agent().report(now).services;
-    let transfers = view::transfers(this).into_iter().filter(|it| !it.staged);
-    Own {
-        leads: this.is_leader(),
-        votes: this.cluster().is_voter(this.id()),
+fn local_state(node: &Node, now: Instant) -> LocalState {
+    let services = node.agent().report(now).services;
+    let transfers = view::transfers(node).into_iter().filter(|it| !it.staged);
+    LocalState {
+        is_leader: node.is_leader(),
+        is_voter: node.cluster().is_voter(node.id()),
         services,
-        bytes_to_fetch: transfers.map(|it| it.bytes_total.saturating_sub(it.bytes_have)).sum(),
-        ..Own::default()
+        bytes_to_fetch: transfers
+            .map(|transfer| transfer.bytes_total.saturating_sub(transfer.bytes_have))
+            .sum(),
+        ..LocalState::default()
     }
 }
 
@@ -93,25 +97,25 @@ fn free_bytes(directory: &Path) -> Option<f64> {
     Some(disk.f_bavail.saturating_mul(disk.f_frsize) as f64)
 }
 
-fn number(is_so: bool) -> f64 {
-    f64::from(u8::from(is_so))
+fn bool_value(flag: bool) -> f64 {
+    f64::from(u8::from(flag))
 }
 
-type Done = prometheus::Result<()>;
+type RegisterResult = prometheus::Result<()>;
 
 #[derive(Default)]
-struct Metrics {
-    descriptions: RefCell<Vec<Description>>,
+struct MetricsBuilder {
+    descriptions: RefCell<Vec<MetricDescription>>,
     registry: Registry,
     mesh: String,
 }
 
-impl Metrics {
-    fn collect(&self, status: &Status, own: &Own) -> prometheus::Result<String> {
+impl MetricsBuilder {
+    fn collect(&self, status: &MeshStatus, local: &LocalState) -> prometheus::Result<String> {
         let help =
             "Problems that `baton status` shows on this server; 0 if all is well. Only on voters.";
-        self.gauge("problems", help, own.problems.as_ref().map(|all| all.len() as f64))?;
-        let each = own.problems.iter().flatten().map(|problem| {
+        self.gauge("problems", help, local.problems.as_ref().map(|all| all.len() as f64))?;
+        let each = local.problems.iter().flatten().map(|problem| {
             let (group, server) = (problem.group.clone(), problem.servers.first().cloned());
             (
                 [
@@ -128,20 +132,20 @@ impl Metrics {
             ["kind", "severity", "group", "server"],
             each,
         )?;
-        self.of_server(own)?;
-        self.of_mesh(status)?;
-        self.of_groups(&status.groups)?;
-        self.of_rollouts(
+        self.add_server_metrics(local)?;
+        self.add_mesh_metrics(status)?;
+        self.add_group_metrics(&status.groups)?;
+        self.add_rollout_metrics(
             &status.groups.iter().flat_map(|it| &it.last_rollout).collect::<Vec<_>>(),
         )?;
-        self.of_events(own)?;
+        self.add_event_metrics(local)?;
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 
     fn options(&self, kind: &'static str, (name, help): (&str, &str), labels: &[&str]) -> Opts {
         let labels = labels.iter().map(ToString::to_string).collect();
         let description =
-            Description { name: name.to_owned(), kind, labels, help: help.to_owned() };
+            MetricDescription { name: name.to_owned(), kind, labels, help: help.to_owned() };
         self.descriptions.borrow_mut().push(description);
         Opts::new(name, help).namespace("baton").const_label("mesh", &self.mesh)
     }
@@ -151,7 +155,7 @@ impl Metrics {
         (name, help): (&str, &str),
         labels: [&str; N],
         samples: impl IntoIterator<Item = ([String; N], f64)>,
-    ) -> Done {
+    ) -> RegisterResult {
         let family = GaugeVec::new(self.options("gauge", (name, help), &labels), &labels)?;
         for (labels, value) in samples {
             family.get_metric_with_label_values(&labels)?.add(value);
@@ -164,7 +168,7 @@ impl Metrics {
         (name, help): (&str, &str),
         labels: [&str; N],
         samples: impl IntoIterator<Item = ([String; N], u64)>,
-    ) -> Done {
+    ) -> RegisterResult {
         let family = CounterVec::new(self.options("counter", (name, help), &labels), &labels)?;
         for (labels, value) in samples {
             family.get_metric_with_label_values(&labels)?.inc_by(value as f64);
@@ -173,29 +177,28 @@ impl Metrics {
     }
 
     /// Adds a gauge without labels. An unknown value is left out, because 0 would look like good news.
-    fn gauge(&self, name: &str, help: &str, value: Option<f64>) -> Done {
+    fn gauge(&self, name: &str, help: &str, value: Option<f64>) -> RegisterResult {
         self.gauges((name, help), [], value.map(|value| ([], value)))
     }
 
-    fn of_server(&self, own: &Own) -> Done {
+    fn add_server_metrics(&self, local: &LocalState) -> RegisterResult {
         let version = [([crate::VERSION.to_owned()], 1.0)];
         self.gauges(("build_info", "Version of baton."), ["version"], version)?;
-        self.gauge("is_leader", "Whether this server leads.", Some(number(own.leads)))?;
-        self.gauge("disk_free_bytes", "Free space for releases on this server.", own.free_bytes)?;
-        let missing = Some(own.bytes_to_fetch as f64);
+        self.gauge("is_leader", "Whether this server leads.", Some(bool_value(local.is_leader)))?;
+        self.gauge("disk_free_bytes", "Free space for releases on this server.", local.free_bytes)?;
+        let missing = Some(local.bytes_to_fetch as f64);
         self.gauge(
             "transfer_remaining_bytes",
             "Bytes that this server still has to fetch.",
             missing,
         )?;
-        let crashes = own.services.iter().map(|(group, it)| {
-            ([group.to_string()], it.crashes.as_ref().map_or(0, |it| it.count.into()))
+        let crashes = local.services.iter().map(|(group, service)| {
+            ([group.to_string()], service.crashes.as_ref().map_or(0, |it| it.count.into()))
         });
         self.counters(("service_restarts_total", "Crashes of the service on this server since the daemon has started. 0 below level 4."), ["group"], crashes)?;
-        let services = own
-            .services
-            .iter()
-            .map(|(group, it)| ([group.to_string()], number(it.condition.is_available())));
+        let services = local.services.iter().map(|(group, service)| {
+            ([group.to_string()], bool_value(service.condition.is_available()))
+        });
         self.gauges(
             ("service_available", "Whether the service on this server is ready."),
             ["group"],
@@ -203,12 +206,12 @@ impl Metrics {
         )
     }
 
-    fn of_mesh(&self, status: &Status) -> Done {
+    fn add_mesh_metrics(&self, status: &MeshStatus) -> RegisterResult {
         let count = |count: usize| Some(count as f64);
         self.gauge(
             "has_leader",
             "Whether this server knows a leader.",
-            Some(number(status.leader.is_some())),
+            Some(bool_value(status.leader.is_some())),
         )?;
         self.gauge("members", "Servers in the mesh.", count(status.members))?;
         self.gauge(
@@ -228,7 +231,7 @@ impl Metrics {
         let silent = status
             .silent
             .as_ref()
-            .and_then(|it| count(it.iter().filter(|it| !is_expected(it)).count()));
+            .and_then(|names| count(names.iter().filter(|it| !is_expected(it)).count()));
         self.gauge(
             "silent_members",
             "Servers that do not answer, and are not in maintenance. Only on the leader.",
@@ -247,17 +250,18 @@ impl Metrics {
         )
     }
 
-    fn of_groups(&self, groups: &[GroupView]) -> Done {
+    fn add_group_metrics(&self, groups: &[GroupView]) -> RegisterResult {
         let each = |name, help, value: fn(&GroupView) -> Option<usize>| {
-            let samples =
-                groups.iter().filter_map(|it| Some(([it.name.clone()], value(it)? as f64)));
+            let samples = groups
+                .iter()
+                .filter_map(|group| Some(([group.name.clone()], value(group)? as f64)));
             self.gauges((name, help), ["group"], samples)
         };
-        each("group_members", "Servers of the group that count for its cap.", |it| {
-            Some(it.counted)
+        each("group_members", "Servers of the group that count for its cap.", |group| {
+            Some(group.counted)
         })?;
-        each("group_cap_members", "Servers that may be out of service at once.", |it| {
-            Some(it.limit? as usize)
+        each("group_cap_members", "Servers that may be out of service at once.", |group| {
+            Some(group.limit? as usize)
         })?;
         each(
             "group_alarms",
@@ -267,8 +271,11 @@ impl Metrics {
         let versions = |name, help, value: fn(RequestCount) -> u64| {
             let all =
                 groups.iter().flat_map(|group| group.traffic.iter().map(move |it| (group, it)));
-            let samples = all.filter_map(|(group, it)| {
-                Some(([group.name.clone(), it.version.clone()], value(it.requests?) as f64))
+            let samples = all.filter_map(|(group, traffic)| {
+                Some((
+                    [group.name.clone(), traffic.version.clone()],
+                    value(traffic.requests?) as f64,
+                ))
             });
             self.gauges((name, help), ["group", "version"], samples)
         };
@@ -296,14 +303,15 @@ impl Metrics {
         each(
             "group_down_members",
             "Servers whose service is down without a permit. Only on the leader.",
-            |it| {
-                it.serving.map(|_| {
-                    it.states.values().filter(|state| **state == ServiceState::Down).count()
+            |group| {
+                group.serving.map(|_| {
+                    group.states.values().filter(|state| **state == ServiceState::Down).count()
                 })
             },
         )?;
-        let versions =
-            groups.iter().filter_map(|it| Some(([it.name.clone(), it.version.clone()?], 1.0)));
+        let versions = groups
+            .iter()
+            .filter_map(|group| Some(([group.name.clone(), group.version.clone()?], 1.0)));
         self.gauges(
             ("group_release_info", "Version of the last complete rollout."),
             ["group", "version"],
@@ -311,7 +319,7 @@ impl Metrics {
         )
     }
 
-    fn of_rollouts(&self, rollouts: &[&RolloutView]) -> Done {
+    fn add_rollout_metrics(&self, rollouts: &[&RolloutView]) -> RegisterResult {
         let each = |name, help, value: fn(&RolloutView) -> Option<f64>| {
             let samples = rollouts.iter().filter_map(|it| Some(([it.group.clone()], value(it)?)));
             self.gauges((name, help), ["group"], samples)
@@ -319,26 +327,30 @@ impl Metrics {
         each(
             "rollout_progress_ratio",
             "Share of the servers that are done with the last rollout.",
-            |it| (it.total > 0).then(|| it.arrived as f64 / it.total as f64),
+            |rollout| (rollout.total > 0).then(|| rollout.arrived as f64 / rollout.total as f64),
         )?;
-        each("rollout_start_timestamp_seconds", "Start of the last rollout.", |it| {
-            Some(it.created_at as f64)
+        each("rollout_start_timestamp_seconds", "Start of the last rollout.", |rollout| {
+            Some(rollout.created_at as f64)
         })?;
-        each("rollout_end_timestamp_seconds", "End of the last rollout.", |it| {
-            Some(it.ended_at? as f64)
+        each("rollout_end_timestamp_seconds", "End of the last rollout.", |rollout| {
+            Some(rollout.ended_at? as f64)
         })?;
-        let states = rollouts.iter().flat_map(|it| {
-            RolloutState::ALL
-                .map(|state| ([it.group.clone(), state.to_string()], number(it.phase == state)))
+        let states = rollouts.iter().flat_map(|rollout| {
+            RolloutState::ALL.map(|state| {
+                ([rollout.group.clone(), state.to_string()], bool_value(rollout.phase == state))
+            })
         });
         self.gauges(
             ("rollout_state", "State of the last rollout: 1 for the present one."),
             ["group", "state"],
             states,
         )?;
-        let gates = rollouts.iter().flat_map(|it| {
-            it.gates.iter().map(|gate| {
-                ([it.group.clone(), gate.name.clone()], number(gate.state != GateState::Passed))
+        let gates = rollouts.iter().flat_map(|rollout| {
+            rollout.gates.iter().map(|gate| {
+                (
+                    [rollout.group.clone(), gate.name.clone()],
+                    bool_value(gate.state != GateState::Passed),
+                )
             })
         });
         let help =
@@ -346,12 +358,12 @@ impl Metrics {
         self.gauges(("gate_open_measurements", help), ["group", "gate"], gates)
     }
 
-    fn of_events(&self, own: &Own) -> Done {
-        let events = own.events.iter().map(|(kind, count)| ([kind.to_string()], *count));
+    fn add_event_metrics(&self, local: &LocalState) -> RegisterResult {
+        let events = local.events.iter().map(|(kind, count)| ([kind.to_string()], *count));
         self.counters(("events_total", "Events that this server has seen."), ["kind"], events)?;
-        let deliveries = &own.deliveries;
-        let attempts = deliveries.iter().flat_map(|(name, it)| {
-            [("sent", it.sent), ("failed", it.failed)]
+        let deliveries = &local.deliveries;
+        let attempts = deliveries.iter().flat_map(|(name, stats)| {
+            [("sent", stats.sent), ("failed", stats.failed)]
                 .map(|(result, count)| ([name.clone(), result.to_owned()], count))
         });
         self.counters(
@@ -359,8 +371,9 @@ impl Metrics {
             ["destination", "result"],
             attempts,
         )?;
-        let failing =
-            deliveries.iter().map(|(name, it)| ([name.clone()], number(it.error.is_some())));
+        let failing = deliveries
+            .iter()
+            .map(|(name, stats)| ([name.clone()], bool_value(stats.error.is_some())));
         self.gauges(
             ("notification_failing", "Whether the last attempt has failed."),
             ["destination"],

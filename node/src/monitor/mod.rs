@@ -6,27 +6,27 @@
 //! * `query`, `queries`: questions between two nodes, and their answers; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
 //!   `site`: what a user gets; `builder`: the inputs of a build; `needs`: what a server lacks
 
+pub(crate) mod build_inputs;
 pub(crate) mod build_jobs;
-pub(crate) mod builder;
-pub(crate) mod data;
+mod consistency;
 mod databases;
+pub(crate) mod definition_preflight;
 pub(crate) mod deployers;
 pub(crate) mod events;
-pub(crate) mod fit;
-pub(crate) mod fitness;
 pub(crate) mod health;
 pub mod metrics;
-pub(crate) mod needs;
 mod nginx_errors;
 pub(crate) mod notifications;
-pub(crate) mod output;
 pub(crate) mod overview;
-mod parity;
-pub(crate) mod queries;
 pub(crate) mod query;
+pub(crate) mod query_handler;
+pub(crate) mod release_preflight;
+pub(crate) mod requirements;
 pub mod rules;
-pub(crate) mod site;
-mod storage;
+pub(crate) mod server_data;
+pub(crate) mod service_logs;
+mod shared_storage;
+pub(crate) mod site_check;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -38,9 +38,9 @@ use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use tokio::sync::watch::Sender;
 
-use crate::disk::Room;
-use crate::driver::{NodeHandle, Scrub};
-use baton_api::problem::Problem;
+use crate::driver::{NodeHandle, ScrubHandle};
+use crate::state_db::DiskSpace;
+use baton_api::error::ApiError;
 use baton_host::config::Config;
 use events::EventLog;
 use notifications::Notifier;
@@ -50,27 +50,27 @@ use survey::Survey;
 const EVENTS_DIRECTORY: &str = "events";
 
 /// Facts that the monitor's tasks share with its answers to other nodes.
-pub(crate) struct Board {
+pub(crate) struct MonitorState {
     notifier: Notifier,
     /// Last survey: that of this node, or a copy of the leader's.
     survey: Sender<Survey>,
     /// Whether a person has had fresher facts than the last survey.
-    is_survey_wanted: AtomicBool,
-    nginx_faults: Sender<BTreeMap<GroupName, String>>,
-    room: OnceLock<Room>,
-    scrub: OnceLock<Scrub>,
+    is_survey_requested: AtomicBool,
+    nginx_errors: Sender<BTreeMap<GroupName, String>>,
+    disk_space: OnceLock<DiskSpace>,
+    scrub: OnceLock<ScrubHandle>,
 }
 
-impl Board {
+impl MonitorState {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let (is_survey_wanted, nginx_faults, room, scrub) = Default::default();
+        let (is_survey_requested, nginx_faults, room, scrub) = Default::default();
         let survey = Sender::new(Survey::load(&config.data_dir));
         Arc::new(Self {
             notifier: Notifier::new(config),
             survey,
-            is_survey_wanted,
-            nginx_faults,
-            room,
+            is_survey_requested,
+            nginx_errors: nginx_faults,
+            disk_space: room,
             scrub,
         })
     }
@@ -82,18 +82,18 @@ pub(crate) struct Monitor {
     pub(crate) node: NodeHandle,
     pub(crate) events: EventLog,
     pub(crate) notifier: Notifier,
-    board: Arc<Board>,
+    state: Arc<MonitorState>,
 }
 
 impl Monitor {
     /// Begins to find problems and events, and to send notifications.
-    pub(crate) fn start(node: NodeHandle, board: Arc<Board>, config: &Config) -> Self {
+    pub(crate) fn start(node: NodeHandle, state: Arc<MonitorState>, config: &Config) -> Self {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
-        board.scrub.get_or_init(|| node.scrub.clone());
-        board.room.get_or_init(|| node.room.clone());
-        tokio::spawn(nginx_errors::forward(Arc::clone(&board), config.balancer.nginx.clone()));
-        let monitor = Self { node, events, notifier: board.notifier.clone(), board };
-        tokio::spawn(parity::report(monitor.node.clone()));
+        state.scrub.get_or_init(|| node.scrub.clone());
+        state.disk_space.get_or_init(|| node.disk_space.clone());
+        tokio::spawn(nginx_errors::forward(Arc::clone(&state), config.balancer.nginx.clone()));
+        let monitor = Self { node, events, notifier: state.notifier.clone(), state };
+        tokio::spawn(consistency::report(monitor.node.clone()));
         tokio::spawn(survey::run(monitor.clone()));
         tokio::spawn(events::watch(monitor.clone(), config.monitoring.lost_after));
         tokio::spawn(monitor.notifier.clone().run(monitor.clone()));
@@ -101,10 +101,10 @@ impl Monitor {
     }
 
     /// Runs `view` between two inputs of the node.
-    async fn look<T: Send + 'static>(
+    async fn inspect<T: Send + 'static>(
         &self,
         view: impl FnOnce(&Node, Instant) -> T + Send + 'static,
-    ) -> Result<T, Problem> {
-        self.node.look(view).await.ok_or_else(|| Problem::busy("the node is shutting down"))
+    ) -> Result<T, ApiError> {
+        self.node.inspect(view).await.ok_or_else(|| ApiError::busy("the node is shutting down"))
     }
 }

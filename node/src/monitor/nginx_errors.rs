@@ -9,28 +9,28 @@ use std::time::{Duration, Instant};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
-use super::Board;
-use baton_balancer::nginx::{ErrorLine, ErrorLogs};
-use baton_service::output::unit_of_nginx;
+use super::MonitorState;
+use baton_balancer::nginx::{ErrorLine, ErrorLogReader};
+use baton_service::output::nginx_log_unit;
 
-const READ_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Lines of one look that are copied for a group.
-const COPIED_MAX: usize = 20;
+const LINES_PER_POLL_MAX: usize = 20;
 
 /// Time for which a fault is a problem.
-const FAULT_LASTS_FOR: Duration = Duration::from_secs(120);
+const FAULT_WINDOW: Duration = Duration::from_secs(120);
 
 /// Faults from which nginx has a problem. A single odd request wakes nobody.
 const FAULTS_MIN: usize = 3;
 
-const JOURNAL: &str = "/run/systemd/journal/socket";
+const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
+pub(super) async fn forward(state: Arc<MonitorState>, groups: BTreeSet<GroupName>) {
     if groups.is_empty() {
         return;
     }
-    let (mut logs, mut faults) = (ErrorLogs::new(&groups), BTreeMap::new());
+    let (mut logs, mut faults) = (ErrorLogReader::new(&groups), BTreeMap::new());
     loop {
         let Ok((found, reader)) = tokio::task::spawn_blocking(move || (logs.read(), logs)).await
         else {
@@ -38,7 +38,7 @@ pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
         };
         logs = reader;
         for (group, lines) in found.into_iter().filter(|(_, lines)| !lines.is_empty()) {
-            if let Err(error) = copy(&group, &lines) {
+            if let Err(error) = write_to_journal(&group, &lines) {
                 tracing::debug!(%error, "nginx's errors are only in its own log");
             }
             for fault in lines.into_iter().filter_map(|line| line.fault) {
@@ -49,24 +49,25 @@ pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
         }
         let recent = faults.iter().filter_map(|(group, latest)| {
             let (at, fault) = latest.get(FAULTS_MIN - 1)?;
-            (at.elapsed() < FAULT_LASTS_FOR).then(|| (group.clone(), fault.clone()))
+            (at.elapsed() < FAULT_WINDOW).then(|| (group.clone(), fault.clone()))
         });
-        board.nginx_faults.send_replace(recent.collect_map());
-        tokio::time::sleep(READ_EVERY).await;
+        state.nginx_errors.send_replace(recent.collect_map());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Writes entries about a unit of the group, which `journalctl --unit` finds if they come from root.
-fn copy(group: &GroupName, lines: &[ErrorLine]) -> io::Result<()> {
-    let (socket, unit) = (UnixDatagram::unbound()?, unit_of_nginx(group));
+fn write_to_journal(group: &GroupName, lines: &[ErrorLine]) -> io::Result<()> {
+    let (socket, unit) = (UnixDatagram::unbound()?, nginx_log_unit(group));
     socket.set_nonblocking(true)?;
-    let rest = (lines.len() > COPIED_MAX)
-        .then(|| format!("and {} more lines in nginx's error log", lines.len() - COPIED_MAX));
-    for text in lines.iter().take(COPIED_MAX).map(|line| &line.text).chain(&rest) {
+    let rest = (lines.len() > LINES_PER_POLL_MAX).then(|| {
+        format!("and {} more lines in nginx's error log", lines.len() - LINES_PER_POLL_MAX)
+    });
+    for text in lines.iter().take(LINES_PER_POLL_MAX).map(|line| &line.text).chain(&rest) {
         socket.send_to(
             format!("MESSAGE={text}\nSYSLOG_IDENTIFIER=nginx\nOBJECT_SYSTEMD_UNIT={unit}\n")
                 .as_bytes(),
-            JOURNAL,
+            JOURNAL_SOCKET,
         )?;
     }
     Ok(())

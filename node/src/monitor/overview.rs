@@ -3,64 +3,73 @@
 use super::Monitor;
 use super::query::SurveyQuery;
 use super::survey::Survey;
-use baton_api::Question;
-use baton_api::problem::Problem;
-use baton_api::view::{self, Overview, Status};
+use baton_api::LeaderQuery;
+use baton_api::error::ApiError;
+use baton_api::view::{self, MeshStatus, Overview};
 use baton_host::follower_state;
 
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
-pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {
-    let own = monitor.look(view::status).await?;
+pub(crate) async fn status(monitor: &Monitor) -> Result<MeshStatus, ApiError> {
+    let local = monitor.inspect(view::status).await?;
     let (leader, survey) =
-        tokio::join!(monitor.node.ask_leader(&Question::Status), survey(monitor));
-    Ok(survey.judge(complete(monitor, own, leader).await?))
+        tokio::join!(monitor.node.query_leader(&LeaderQuery::Status), latest_survey(monitor));
+    Ok(survey.add_problems(merge_status(monitor, local, leader).await?))
 }
 
 /// Returns the status with all servers and the recent past.
-pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, Problem> {
-    let own = monitor.look(view::overview).await?;
-    let (answer, survey) =
-        tokio::join!(monitor.node.ask_leader(&Question::Servers), survey(monitor));
-    let (leader, servers) = answer.unzip();
-    let status = survey.judge(complete(monitor, own.status, leader).await?);
-    Ok(Overview { status, servers: servers.unwrap_or(own.servers), ..own })
+pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, ApiError> {
+    let local = monitor.inspect(view::overview).await?;
+    let (response, survey) =
+        tokio::join!(monitor.node.query_leader(&LeaderQuery::Servers), latest_survey(monitor));
+    let (leader, servers) = response.unzip();
+    let status = survey.add_problems(merge_status(monitor, local.status, leader).await?);
+    Ok(Overview { status, servers: servers.unwrap_or(local.servers), ..local })
 }
 
 /// Returns the last survey, with the newest facts of this node's notifications.
-async fn survey(monitor: &Monitor) -> Survey {
-    let of_leader = monitor.node.ask_leader(&SurveyQuery::LastSurvey).await;
-    let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.board.survey.borrow().clone());
-    let here = monitor.node.look(|this, _| this.cluster().node_name(this.id())).await;
-    if let Some(own) = survey.health.nodes.iter_mut().find(|node| Some(&node.node) == here.as_ref())
+async fn latest_survey(monitor: &Monitor) -> Survey {
+    let of_leader = monitor.node.query_leader(&SurveyQuery::LastSurvey).await;
+    let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.state.survey.borrow().clone());
+    let here = monitor.node.inspect(|node, _| node.cluster().node_name(node.id())).await;
+    if let Some(local) =
+        survey.health.nodes.iter_mut().find(|node| Some(&node.node) == here.as_ref())
     {
-        (own.undelivered, own.notification_errors) =
+        (local.undelivered, local.notification_errors) =
             (monitor.notifier.failures(), monitor.notifier.errors());
     }
     survey
 }
 
 /// Returns the status without its problems and notices.
-pub(super) async fn complete(
+pub(super) async fn merge_status(
     monitor: &Monitor,
-    own: Status,
-    leader: Option<Status>,
-) -> Result<Status, Problem> {
+    local: MeshStatus,
+    leader: Option<MeshStatus>,
+) -> Result<MeshStatus, ApiError> {
     let mut status = match leader {
-        Some(Status {
-            groups, there_twice, silent, spreading, maintenance, level, node, ..
+        Some(MeshStatus {
+            groups,
+            there_twice,
+            silent,
+            spreading,
+            maintenance,
+            level,
+            node,
+            ..
         }) => {
             let level =
-                own.level.map(|own| own.with_leader(node.as_ref(), level, silent.as_deref()));
-            Status { groups, there_twice, silent, spreading, maintenance, level, ..own }
+                local.level.map(|local| local.with_leader(node.as_ref(), level, silent.as_deref()));
+            MeshStatus { groups, there_twice, silent, spreading, maintenance, level, ..local }
         }
-        None => own,
+        None => local,
     };
-    let failed = monitor.node.contact().unreachable();
-    status.unreachable = monitor.look(|this, _| view::unreachable(this, failed)).await?;
-    status.refused = monitor.node.contact().refusal().map(baton_api::with_todays_names);
+    let failed = monitor.node.connectivity().unreachable();
+    status.unreachable =
+        monitor.inspect(|node, _| view::unreachable_addresses(node, failed)).await?;
+    status.refused = monitor.node.connectivity().rejection().map(baton_api::with_current_names);
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
     status.followers = follower_state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();
-    status.full_disk = monitor.node.room.shortage();
+    status.full_disk = monitor.node.disk_space.full_disk_message();
     Ok(status)
 }

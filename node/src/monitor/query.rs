@@ -5,10 +5,10 @@ use baton_rollout::monitor::claims::NotificationClaim;
 use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, to_vec};
 
-use super::health::Dials;
-use super::{builder, databases, needs, output, storage};
-use baton_api::Question;
-use baton_balancer::invitation::Invitation;
+use super::health::DialTargets;
+use super::{build_inputs, databases, requirements, service_logs, shared_storage};
+use baton_api::LeaderQuery;
+use baton_balancer::remote_setup::BalancerSetupRequest;
 
 const BUILD: &[u8] = b"build ";
 const DATA: &[u8] = b"data of users";
@@ -18,26 +18,26 @@ const KEY: &[u8] = b"key for releases";
 const SITE: &[u8] = b"site ";
 
 /// Question of one node to another. A node that does not know it gives an empty answer.
-pub(crate) enum Query {
+pub(crate) enum NodeQuery {
     /// Frame of a call about a build job.
     Build(Vec<u8>),
-    BuildInputs(builder::Question),
+    BuildInputs(build_inputs::BuildInputsQuery),
     Claim(NotificationClaim),
     /// Places of the users' data.
-    Data,
-    Databases(databases::Question),
-    Fit(Box<super::fit::Question>),
-    Fitness(GroupName),
+    DataPaths,
+    Databases(databases::DatabasesQuery),
+    DefinitionPreflight(Box<super::definition_preflight::DefinitionPreflightQuery>),
+    ReleasePreflight(GroupName),
     /// Self-check for a person, with an attempt to connect to each member.
     Health,
-    Invitation(Invitation),
+    Invitation(BalancerSetupRequest),
     /// Key that signs releases.
-    Key,
-    Leader(Question),
-    Needs(needs::Question),
-    Output(output::Question),
+    ReleaseKey,
+    Leader(LeaderQuery),
+    Requirements(requirements::RequirementsQuery),
+    ServiceLog(service_logs::ServiceLogQuery),
     Site(GroupName),
-    Storage(storage::Question),
+    Storage(shared_storage::StorageQuery),
     Survey(SurveyQuery),
 }
 
@@ -45,30 +45,30 @@ pub(crate) enum Query {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum SurveyQuery {
     /// Regular self-check.
-    SelfCheck(Dials),
+    SelfCheck(DialTargets),
     /// Result of the leader's last survey.
     LastSurvey,
 }
 
-impl Query {
+impl NodeQuery {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = match self {
             Self::Build(frame) => return [BUILD, frame].concat(),
-            Self::Data => return DATA.to_vec(),
-            Self::Fitness(group) => return [FITNESS, group.as_str().as_bytes()].concat(),
+            Self::DataPaths => return DATA.to_vec(),
+            Self::ReleasePreflight(group) => return [FITNESS, group.as_str().as_bytes()].concat(),
             Self::Health => return HEALTH.to_vec(),
-            Self::Key => return KEY.to_vec(),
+            Self::ReleaseKey => return KEY.to_vec(),
             Self::Site(group) => return [SITE, group.as_str().as_bytes()].concat(),
-            Self::BuildInputs(question) => to_vec(question),
+            Self::BuildInputs(query) => to_vec(query),
             Self::Claim(claim) => to_vec(claim),
-            Self::Databases(question) => to_vec(question),
-            Self::Fit(question) => to_vec(question),
+            Self::Databases(query) => to_vec(query),
+            Self::DefinitionPreflight(query) => to_vec(query),
             Self::Invitation(invitation) => to_vec(invitation),
-            Self::Leader(question) => to_vec(question),
-            Self::Needs(question) => to_vec(question),
-            Self::Output(question) => to_vec(question),
-            Self::Storage(question) => to_vec(question),
-            Self::Survey(question) => to_vec(question),
+            Self::Leader(query) => to_vec(query),
+            Self::Requirements(query) => to_vec(query),
+            Self::ServiceLog(query) => to_vec(query),
+            Self::Storage(query) => to_vec(query),
+            Self::Survey(query) => to_vec(query),
         };
         json.inspect_err(|error| tracing::warn!(%error, "cannot encode a question"))
             .unwrap_or_default()
@@ -77,25 +77,25 @@ impl Query {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let group = |prefix: &[u8]| str::from_utf8(bytes.strip_prefix(prefix)?).ok()?.parse().ok();
         match bytes {
-            DATA => Some(Self::Data),
+            DATA => Some(Self::DataPaths),
             HEALTH => Some(Self::Health),
-            KEY => Some(Self::Key),
+            KEY => Some(Self::ReleaseKey),
             [b'{' | b'"', ..] => from_slice(bytes)
                 .map(Self::Leader)
-                .or_else(|_| from_slice(bytes).map(Self::Fit))
+                .or_else(|_| from_slice(bytes).map(Self::DefinitionPreflight))
                 .or_else(|_| from_slice(bytes).map(Self::Survey))
                 .or_else(|_| from_slice(bytes).map(Self::Claim))
                 .or_else(|_| from_slice(bytes).map(Self::Storage))
-                .or_else(|_| from_slice(bytes).map(Self::Output))
+                .or_else(|_| from_slice(bytes).map(Self::ServiceLog))
                 .or_else(|_| from_slice(bytes).map(Self::BuildInputs))
-                .or_else(|_| from_slice(bytes).map(Self::Needs))
+                .or_else(|_| from_slice(bytes).map(Self::Requirements))
                 .or_else(|_| from_slice(bytes).map(Self::Databases))
                 .or_else(|_| from_slice(bytes).map(Self::Invitation))
                 .ok(),
             _ => bytes
                 .strip_prefix(BUILD)
                 .map(|frame| Self::Build(frame.to_vec()))
-                .or_else(|| group(FITNESS).map(Self::Fitness))
+                .or_else(|| group(FITNESS).map(Self::ReleasePreflight))
                 .or_else(|| group(SITE).map(Self::Site)),
         }
     }
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_questions_keep_their_bytes() {
+    fn released_queries_keep_their_wire_format() {
         for text in [
             "health",
             "data of users",
@@ -117,8 +117,8 @@ mod tests {
             r#"{"build_for":"web"}"#,
             r#"{"set_up_balancer":"web"}"#,
         ] {
-            assert_eq!(Query::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
+            assert_eq!(NodeQuery::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
         }
-        assert!(Query::decode(b"weather").is_none());
+        assert!(NodeQuery::decode(b"weather").is_none());
     }
 }

@@ -3,10 +3,9 @@
 //! Anyone who can open the socket can operate the mesh, so only its owner may (mode 0600).
 //!
 //! * `routes`, `handlers`: the function that answers each call; `openapi`: their description
-//! * [`access`]: links and sign-ins for the web page
+//! * [`web_auth`]: links and sign-ins for the web page
 
-pub mod access;
-pub(crate) mod calls;
+pub(crate) mod endpoints;
 pub(crate) mod handlers;
 #[cfg(test)]
 mod openapi;
@@ -15,6 +14,7 @@ pub(crate) mod routes;
 mod signature;
 #[cfg(test)]
 mod tests;
+pub mod web_auth;
 
 use std::path::{Path, PathBuf};
 
@@ -25,26 +25,26 @@ use tokio::net::UnixListener;
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
 use crate::reload::Reloader;
-use access::Access;
-pub use calls::Call;
+pub use endpoints::ApiEndpoint;
+use web_auth::WebAuth;
 
 /// Parts of the daemon from which calls are answered. Cheap to clone.
 #[derive(Clone, FromRef)]
-pub(crate) struct Served {
+pub(crate) struct ApiState {
     pub(crate) monitor: Monitor,
-    pub(crate) access: Access,
+    pub(crate) access: WebAuth,
     pub(crate) reloader: Reloader,
 }
 
-impl FromRef<Served> for NodeHandle {
-    fn from_ref(served: &Served) -> Self {
-        served.monitor.node.clone()
+impl FromRef<ApiState> for NodeHandle {
+    fn from_ref(state: &ApiState) -> Self {
+        state.monitor.node.clone()
     }
 }
 
 /// Reason why the API is not served.
 #[derive(Debug, thiserror::Error)]
-pub enum ApiError {
+pub enum ApiServerError {
     /// The socket cannot be created.
     #[error("cannot listen on the API's socket {path}: {cause}; set `api_socket`")]
     Socket {
@@ -55,12 +55,12 @@ pub enum ApiError {
     },
     /// The API server has stopped with an error.
     #[error("the API has ended: {0}")]
-    Ended(std::io::Error),
+    Stopped(std::io::Error),
 }
 
-impl ApiError {
+impl ApiServerError {
     /// Returns whether the socket's disk is full or has no inodes left.
-    pub(crate) fn is_for_lack_of_room(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Socket { cause, .. } if matches!(cause.kind(), StorageFull | QuotaExceeded))
     }
@@ -70,25 +70,27 @@ impl ApiError {
 /// has left.
 ///
 /// # Errors
-/// See [`ApiError`].
+/// See [`ApiServerError`].
 pub(crate) fn serve(
     socket: PathBuf,
-    served: Served,
-) -> Result<impl Future<Output = Result<(), ApiError>>, ApiError> {
-    let refused = |cause| ApiError::Socket { path: socket.display().to_string(), cause };
+    state: ApiState,
+) -> Result<impl Future<Output = Result<(), ApiServerError>>, ApiServerError> {
+    let socket_error = |cause| ApiServerError::Socket { path: socket.display().to_string(), cause };
     // The data directory is locked, so no other daemon answers here.
     match std::fs::remove_file(&socket) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(refused(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(socket_error(error));
+        }
         _ => {}
     }
-    let listener = bind_for_owner(&socket).map_err(refused)?;
-    let routes = routes::all().calls.serve(served, "there is no such path");
-    Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
+    let listener = bind_for_owner(&socket).map_err(socket_error)?;
+    let routes = routes::all().endpoints.into_router(state, "there is no such path");
+    Ok(async move { axum::serve(listener, routes).await.map_err(ApiServerError::Stopped) })
 }
 
 /// Returns all calls of this API.
-pub fn calls() -> Vec<Call> {
-    routes::all().calls.list()
+pub fn endpoints() -> Vec<ApiEndpoint> {
+    routes::all().endpoints.into_endpoints()
 }
 
 /// Creates the socket with its final mode, because others could connect before a later change of mode. Files

@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
-use super::routes::Api;
+use super::routes::ApiRouter;
+use baton_api::error::ApiError;
 use baton_api::monitoring::NumberedEvent;
-use baton_api::problem::Problem;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
-const VERSION: &str = "1.1.0";
+const API_VERSION: &str = "1.1.0";
 
 /// Argument or result of a handler.
-pub(super) trait Part {
+pub(super) trait OpenApiPart {
     /// Adds this part to the description of a call.
     fn describe(_: &mut Value, _: &mut SchemaGenerator) {}
 }
 
-impl<T> Part for State<T> {}
-impl Part for HeaderMap {}
+impl<T> OpenApiPart for State<T> {}
+impl OpenApiPart for HeaderMap {}
 /// The parameters of a path are found in its text.
-impl<T> Part for Path<T> {}
+impl<T> OpenApiPart for Path<T> {}
 
-impl<T: JsonSchema> Part for Query<T> {
+impl<T: JsonSchema> OpenApiPart for Query<T> {
     fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
         let schema = T::json_schema(schemas);
         for (name, schema) in
@@ -39,28 +39,28 @@ impl<T: JsonSchema> Part for Query<T> {
     }
 }
 
-impl<T: JsonSchema> Part for Body<T> {
+impl<T: JsonSchema> OpenApiPart for Body<T> {
     fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
         call["requestBody"] = json!({"required": true, "content": content::<T>(schemas)});
     }
 }
 
-impl<T: JsonSchema> Part for Json<T> {
+impl<T: JsonSchema> OpenApiPart for Json<T> {
     fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
         call["responses"]["200"] =
             json!({"description": "Success", "content": content::<T>(schemas)});
     }
 }
 
-impl<T: Part> Part for Result<T, Problem> {
+impl<T: OpenApiPart> OpenApiPart for Result<T, ApiError> {
     fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
         T::describe(call, schemas);
-        let content = content::<Problem>(schemas);
+        let content = content::<ApiError>(schemas);
         call["responses"]["default"] = json!({"description": "Error", "content": content});
     }
 }
 
-impl Part for EventStream {
+impl OpenApiPart for EventStream {
     fn describe(call: &mut Value, schemas: &mut SchemaGenerator) {
         add_parameter(
             call,
@@ -85,20 +85,20 @@ fn add_parameter(call: &mut Value, parameter: Value) {
 }
 
 /// Handler whose arguments and result can be described.
-pub(super) trait Described<Arguments> {
-    const DESCRIBE: Describe;
+pub(super) trait DescribedHandler<Arguments> {
+    const DESCRIBE: DescribeFn;
 }
 
-pub(super) type Describe = fn(&mut Value, &mut SchemaGenerator);
+pub(super) type DescribeFn = fn(&mut Value, &mut SchemaGenerator);
 
 macro_rules! described {
     ($($argument:ident),*) => {
-        impl<F, R, $($argument: Part),*> Described<($($argument,)*)> for F
+        impl<F, R, $($argument: OpenApiPart),*> DescribedHandler<($($argument,)*)> for F
         where
             F: FnOnce($($argument),*) -> R,
-            R: Future<Output: Part>,
+            R: Future<Output: OpenApiPart>,
         {
-            const DESCRIBE: Describe = |call, schemas| {
+            const DESCRIBE: DescribeFn = |call, schemas| {
                 $($argument::describe(call, schemas);)*
                 R::Output::describe(call, schemas);
             };
@@ -111,17 +111,19 @@ described!(A);
 described!(A, B);
 described!(A, B, C);
 
-impl Api {
+impl ApiRouter {
     /// Returns the OpenAPI document.
     fn document(self) -> Value {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
         let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
-        for (call, (summary, describe)) in self.calls.list().into_iter().zip(self.descriptions) {
+        for (call, (summary, describe)) in
+            self.endpoints.into_endpoints().into_iter().zip(self.descriptions)
+        {
             let method = call.method.as_str().to_ascii_lowercase();
-            let words =
+            let segments =
                 call.path.split(|c: char| !c.is_ascii_alphabetic()).filter(|it| it.len() > 1);
-            let id = words.fold(method.clone(), |id, word| format!("{id}_{word}"));
+            let id = segments.fold(method.clone(), |id, word| format!("{id}_{word}"));
             let mut description = json!({"operationId": id, "summary": summary});
             for name in
                 call.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'))
@@ -138,7 +140,7 @@ impl Api {
                            only added.";
         json!({
             "openapi": "3.1.0",
-            "info": {"title": "baton", "version": VERSION, "description": description},
+            "info": {"title": "baton", "version": API_VERSION, "description": description},
             "paths": paths,
             "components": {"schemas": schemas.take_definitions(true)},
         })
@@ -149,7 +151,7 @@ mod tests {
     const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json");
 
     #[test]
-    fn the_published_description_is_that_of_the_code() {
+    fn published_openapi_document_matches_the_code() {
         let text = format!("{:#}\n", super::super::routes::all().document());
         if std::env::var_os("BATON_WRITE_OPENAPI").is_some() {
             std::fs::write(PUBLISHED, &text).unwrap();

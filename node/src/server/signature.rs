@@ -6,8 +6,8 @@ use axum::http::HeaderMap;
 
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
-use baton_api::problem::Problem;
-use baton_api::routes::Events;
+use baton_api::error::ApiError;
+use baton_api::routes::EventStreamBody;
 
 /// Arguments of a handler whose body or query is an `Input`.
 pub(super) trait Takes<Input> {}
@@ -25,8 +25,8 @@ impl<S, I> Takes<I> for (State<S>, Query<I>, HeaderMap) {}
 pub(super) trait Returns<Answer> {}
 
 impl<A> Returns<A> for Json<A> {}
-impl Returns<Events> for EventStream {}
-impl<A, T: Returns<A>> Returns<A> for Result<T, Problem> {}
+impl Returns<EventStreamBody> for EventStream {}
+impl<A, T: Returns<A>> Returns<A> for Result<T, ApiError> {}
 
 /// Function with these arguments that returns a future.
 pub(super) trait Signature<Arguments> {

@@ -20,7 +20,7 @@ use baton_rollout::cluster::group::Ports;
 use baton_spec::service::MINIMAL_FILE;
 use tempfile::tempdir;
 
-use baton_api::view::{self, Planned};
+use baton_api::view::{self, PlannedRelease};
 use baton_host::store::{PackRequest, Store};
 
 fn web() -> GroupName {
@@ -71,12 +71,12 @@ impl Founder {
         };
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
         let mut founder = Self { node: Node::found(config, now, UnixTime(0), shop).unwrap(), now };
-        founder.passes(5);
+        founder.advance(5);
         assert!(founder.node.cluster().groups().contains_key(&web()));
         founder
     }
 
-    fn passes(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds * 10 {
             self.now = self.now.after(Duration::from_millis(100));
             self.handle(Input::Timeout);
@@ -95,7 +95,7 @@ impl Founder {
 
 /// The node beside a balancer is often a witness, which holds no release.
 #[test]
-fn a_node_without_the_release_knows_the_path_of_its_health_check() {
+fn node_without_the_release_knows_its_health_check_path() {
     let (data, source) = (tempdir().unwrap(), tempdir().unwrap());
     std::fs::write(source.path().join("baton.toml"), MINIMAL_FILE).unwrap();
     let request = PackRequest {
@@ -127,7 +127,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
     };
     for (number, operation) in [(1, Operation::Register { header }), (2, deploy)] {
         founder.handle(Input::Operate(RequestId(number), operation));
-        founder.passes(1);
+        founder.advance(1);
     }
     assert!(!founder.node.agent().release_manager().is_staged(release));
     let view = view::balancer(
@@ -142,10 +142,10 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
 }
 
 #[test]
-fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent() {
+fn plan_warns_of_an_unwatched_balancer_or_a_missing_agent_check() {
     let warnings = |founder: &Founder| {
-        let plan =
-            view::plan(&founder.node, founder.now, &web(), &Planned::Nothing, false).unwrap();
+        let plan = view::plan(&founder.node, founder.now, &web(), &PlannedRelease::Nothing, false)
+            .unwrap();
         plan.warnings.join("\n")
     };
     let unread = warnings(&Founder::new(Vec::new()));
@@ -157,7 +157,7 @@ fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent()
     let status = BalancerStatus::Seen([("web1".parse().unwrap(), server)].into());
     for _ in 0..5 {
         founder.handle(Input::Balancer(web(), status.clone()));
-        founder.passes(1);
+        founder.advance(1);
     }
     let unasked = warnings(&founder);
     assert!(unasked.contains("no agent-check for web1"), "{unasked}");

@@ -14,50 +14,51 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::pages::Page;
-use super::{Site, Source};
+use super::{WebBackend, WebUi};
 use crate::server::handlers::Query;
-use baton_api::problem::Problem;
+use baton_api::error::ApiError;
 use baton_api::view::Overview;
 
 /// Number of servers above which updates come less often, because each one renders and sends the table of all servers.
 const MANY_SERVERS: usize = 100;
 
 /// Returns the pause between two updates. Changes in between are joined, so their number does not matter.
-fn pause_after(overview: &Overview) -> Duration {
+fn update_interval(overview: &Overview) -> Duration {
     Duration::from_millis(if overview.servers.len() > MANY_SERVERS { 1_000 } else { 500 })
 }
 
 /// Latest overview, which all browsers share. Without a browser, nothing is computed.
-pub(super) struct Latest {
-    source: Arc<dyn Source>,
+pub(super) struct OverviewCache {
+    backend: Arc<dyn WebBackend>,
     last: Mutex<Option<(Instant, Arc<Overview>)>>,
 }
 
-impl Latest {
-    pub(super) fn new(source: Arc<dyn Source>) -> Self {
-        Self { source, last: Mutex::default() }
+impl OverviewCache {
+    pub(super) fn new(backend: Arc<dyn WebBackend>) -> Self {
+        Self { backend, last: Mutex::default() }
     }
 
-    pub(super) async fn get(&self) -> Result<Arc<Overview>, Problem> {
+    pub(super) async fn get(&self) -> Result<Arc<Overview>, ApiError> {
         let mut last = self.last.lock().await;
-        if let Some((_, overview)) = last.as_ref().filter(|(at, it)| at.elapsed() < pause_after(it))
+        if let Some((_, overview)) =
+            last.as_ref().filter(|(at, it)| at.elapsed() < update_interval(it))
         {
             return Ok(Arc::clone(overview));
         }
-        let overview = Arc::new(self.source.overview().await?);
+        let overview = Arc::new(self.backend.overview().await?);
         *last = Some((Instant::now(), Arc::clone(&overview)));
         Ok(overview)
     }
 }
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct StreamQuery {
     page: String,
 }
 
 /// Event for the browser. One without changes shows that the connection works.
 #[derive(Serialize)]
-struct Update {
+struct PageUpdate {
     title: String,
     /// Ids of all sections, in order.
     order: Vec<String>,
@@ -67,19 +68,19 @@ struct Update {
 
 /// Page that is open in one browser.
 struct Viewer {
-    latest: Arc<Latest>,
+    cache: Arc<OverviewCache>,
     page: Page,
-    shown: BTreeMap<String, blake3::Hash>,
-    pause: Duration,
+    section_hashes: BTreeMap<String, blake3::Hash>,
+    interval: Duration,
 }
 
 impl Viewer {
-    async fn next(&mut self) -> Option<Update> {
-        sleep(self.pause).await;
-        let overview = self.latest.get().await.ok()?;
-        self.pause = pause_after(&overview);
-        let before = std::mem::take(&mut self.shown);
-        let mut update = Update {
+    async fn next(&mut self) -> Option<PageUpdate> {
+        sleep(self.interval).await;
+        let overview = self.cache.get().await.ok()?;
+        self.interval = update_interval(&overview);
+        let before = std::mem::take(&mut self.section_hashes);
+        let mut update = PageUpdate {
             title: self.page.title(&overview),
             order: Vec::new(),
             changed: BTreeMap::new(),
@@ -90,7 +91,7 @@ impl Viewer {
             if before.get(&id) != Some(&hash) {
                 update.changed.insert(id.clone(), html);
             }
-            self.shown.insert(id.clone(), hash);
+            self.section_hashes.insert(id.clone(), hash);
             update.order.push(id);
         }
         Some(update)
@@ -98,21 +99,21 @@ impl Viewer {
 }
 
 pub(super) async fn stream(
-    State(site): State<Site>,
+    State(ui): State<WebUi>,
     headers: HeaderMap,
-    Query(wanted): Query<Wanted>,
-) -> Result<impl IntoResponse, Problem> {
-    site.admit(&headers)?;
+    Query(query): Query<StreamQuery>,
+) -> Result<impl IntoResponse, ApiError> {
+    ui.authorize(&headers)?;
     let viewer = Viewer {
-        latest: Arc::clone(&site.latest),
-        page: Page::at(&wanted.page),
-        shown: BTreeMap::new(),
-        pause: Duration::ZERO,
+        cache: Arc::clone(&ui.cache),
+        page: Page::from_path(&query.page),
+        section_hashes: BTreeMap::new(),
+        interval: Duration::ZERO,
     };
     let updates = futures::stream::unfold(viewer, async |mut viewer| {
         Some((Event::default().json_data(viewer.next().await?), viewer))
     });
-    let updates = updates.take_while(move |_| std::future::ready(site.admit(&headers).is_ok()));
+    let updates = updates.take_while(move |_| std::future::ready(ui.authorize(&headers).is_ok()));
     // Without this header, nginx in front of the page would hold the events back.
     Ok(([("x-accel-buffering", "no")], Sse::new(updates)))
 }

@@ -5,9 +5,9 @@
 //! * `guard`: protection against other sites in the same browser
 //! * `page.js`, `page.css`: the only other files. They are part of the program, and need no build
 
-mod guard;
 mod live;
 mod pages;
+mod security;
 
 use std::sync::Arc;
 
@@ -23,33 +23,33 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 
 use crate::monitor::{Monitor, overview};
-use crate::server::access::{Access, Session};
-use crate::server::handlers::rollouts::give_offered_order;
-use crate::server::handlers::{Body, Reply, parsed};
-use baton_api::problem::Problem;
+use crate::server::handlers::rollouts::submit_confirmed_action;
+use crate::server::handlers::{Body, Reply, parse_param};
+use crate::server::web_auth::{WebAuth, WebSession};
+use baton_api::error::ApiError;
 use baton_api::request::{Accepted, ActionRequest};
 use baton_api::view::Overview;
-use live::Latest;
+use live::OverviewCache;
 use pages::Page;
 
 /// Bytes of a request's body.
 const BODY_BYTES_MAX: usize = 4 * 1024;
 
 /// Mesh that a page shows: that of the daemon, or a simulated one.
-pub trait Source: Send + Sync {
+pub trait WebBackend: Send + Sync {
     /// Returns the present state.
-    fn overview(&self) -> BoxFuture<'_, Result<Overview, Problem>>;
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, ApiError>>;
 
     /// Gives an order that a person has confirmed.
     fn act(
         &self,
         group: GroupName,
         request: ActionRequest,
-    ) -> BoxFuture<'_, Result<Accepted, Problem>>;
+    ) -> BoxFuture<'_, Result<Accepted, ApiError>>;
 }
 
-impl Source for Monitor {
-    fn overview(&self) -> BoxFuture<'_, Result<Overview, Problem>> {
+impl WebBackend for Monitor {
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, ApiError>> {
         Box::pin(overview::overview(self))
     }
 
@@ -57,41 +57,45 @@ impl Source for Monitor {
         &self,
         group: GroupName,
         request: ActionRequest,
-    ) -> BoxFuture<'_, Result<Accepted, Problem>> {
-        Box::pin(give_offered_order(&self.node, group, request))
+    ) -> BoxFuture<'_, Result<Accepted, ApiError>> {
+        Box::pin(submit_confirmed_action(&self.node, group, request))
     }
 }
 
 /// All pages of one node. Cheap to clone.
 #[derive(Clone)]
-pub struct Site {
-    source: Arc<dyn Source>,
-    latest: Arc<Latest>,
-    access: Access,
-    names: Arc<[String]>,
+pub struct WebUi {
+    backend: Arc<dyn WebBackend>,
+    cache: Arc<OverviewCache>,
+    auth: WebAuth,
+    host_names: Arc<[String]>,
     needs_sign_in: bool,
 }
 
-impl Site {
+impl WebUi {
     /// Creates the site. Browsers may ask for it under `names`, as localhost, and by an IP address.
-    pub fn new(source: Arc<dyn Source>, access: Access, names: Vec<String>) -> Self {
-        let latest = Arc::new(Latest::new(Arc::clone(&source)));
-        Self { source, latest, access, names: names.into(), needs_sign_in: false }
+    pub fn new(backend: Arc<dyn WebBackend>, auth: WebAuth, names: Vec<String>) -> Self {
+        let cache = Arc::new(OverviewCache::new(Arc::clone(&backend)));
+        Self { backend, cache, auth, host_names: names.into(), needs_sign_in: false }
     }
 
     /// Returns the site that shows the mesh only to people who have signed in, or to all.
     #[must_use]
-    pub fn needing_sign_in(self, needs_sign_in: bool) -> Self {
+    pub fn with_sign_in_required(self, needs_sign_in: bool) -> Self {
         Self { needs_sign_in, ..self }
     }
 
     /// Refuses a browser that may not see the mesh.
-    fn admit(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        if self.needs_sign_in { self.access.person(token(headers)).map(drop) } else { Ok(()) }
+    fn authorize(&self, headers: &HeaderMap) -> Result<(), ApiError> {
+        if self.needs_sign_in {
+            self.auth.session_user(session_token(headers)).map(drop)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Answers browsers while the returned future is polled. `others` has further paths for the same port.
-    pub async fn serve(self, listener: TcpListener, others: Router) {
+    /// Answers browsers while the returned future is polled. `extra_routes` has further paths for the same port.
+    pub async fn serve(self, listener: TcpListener, extra_routes: Router) {
         let file = |kind: &'static str, text: &'static str| {
             get(async move || ([(CONTENT_TYPE, kind)], text))
         };
@@ -104,49 +108,49 @@ impl Site {
             .route("/actions/{group}", post(act))
             .fallback(get(page))
             .with_state(self.clone())
-            .merge(others)
+            .merge(extra_routes)
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-            .layer(middleware::from_fn_with_state(self.names, guard::check));
+            .layer(middleware::from_fn_with_state(self.host_names, security::check));
         crate::http::serve(listener, router).await;
     }
 }
 
-async fn page(State(site): State<Site>, uri: Uri) -> Result<Response, Problem> {
+async fn page(State(ui): State<WebUi>, uri: Uri) -> Result<Response, ApiError> {
     // A browser cannot send the token with this request. The script fills the frame.
-    if site.needs_sign_in {
-        return Ok(Html(Page::at(uri.path()).document(None).into_string()).into_response());
+    if ui.needs_sign_in {
+        return Ok(Html(Page::from_path(uri.path()).document(None).into_string()).into_response());
     }
-    let (page, overview) = (Page::at(uri.path()), site.latest.get().await?);
+    let (page, overview) = (Page::from_path(uri.path()), ui.cache.get().await?);
     let status = if page.exists(&overview) { StatusCode::OK } else { StatusCode::NOT_FOUND };
     Ok((status, Html(page.document(Some(&overview)).into_string())).into_response())
 }
 
 #[derive(Deserialize)]
-struct SignIn {
+struct SignInRequest {
     code: String,
 }
 
-async fn sign_in(State(site): State<Site>, Body(body): Body<SignIn>) -> Reply<Session> {
-    site.access.sign_in(&body.code).map(Json)
+async fn sign_in(State(ui): State<WebUi>, Body(body): Body<SignInRequest>) -> Reply<WebSession> {
+    ui.auth.sign_in(&body.code).map(Json)
 }
 
-async fn sign_out(State(site): State<Site>, headers: HeaderMap) -> Json<()> {
-    site.access.sign_out(token(&headers));
+async fn sign_out(State(ui): State<WebUi>, headers: HeaderMap) -> Json<()> {
+    ui.auth.sign_out(session_token(&headers));
     Json(())
 }
 
 async fn act(
-    State(site): State<Site>,
+    State(ui): State<WebUi>,
     Path(group): Path<String>,
     headers: HeaderMap,
     Body(request): Body<ActionRequest>,
 ) -> Reply<Accepted> {
-    let person = format!("{} (web page)", site.access.person(token(&headers))?);
-    site.source.act(parsed(&group)?, ActionRequest { person, ..request }).await.map(Json)
+    let person = format!("{} (web page)", ui.auth.session_user(session_token(&headers))?);
+    ui.backend.act(parse_param(&group)?, ActionRequest { person, ..request }).await.map(Json)
 }
 
 /// Returns the token of a session. It is no cookie, because a browser would also send that to all other ports of localhost.
-fn token(headers: &HeaderMap) -> &str {
+fn session_token(headers: &HeaderMap) -> &str {
     let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     value.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default()
 }

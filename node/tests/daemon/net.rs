@@ -4,81 +4,87 @@ use std::time::Duration;
 
 use baton_base::id::{NodeId, ReleaseId};
 use baton_mesh::trust::key::SecretKey;
-use baton_net::{BulkFrame, CONNECTED_ALREADY, Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_net::{BulkFrame, CONNECTED_ALREADY, DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::timeout;
 
-const SOON: Duration = Duration::from_secs(20);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time for handshakes in tests that are not about their limit. All nodes share one thread of a busy machine.
-const AMPLE: Duration = Duration::from_secs(120);
+const LONG_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 
-struct Node {
+struct TestNode {
     id: NodeId,
     net: Net,
 }
 
-impl Drop for Node {
+impl Drop for TestNode {
     fn drop(&mut self) {
         self.net.handle.shutdown();
     }
 }
 
-async fn node(number: u8) -> Node {
-    node_with(number, OPEN_WITHIN).await
+async fn start_node(number: u8) -> TestNode {
+    start_node_with_timeout(number, DEFAULT_OPEN_TIMEOUT).await
 }
 
-async fn node_with(number: u8, open_within: Duration) -> Node {
+async fn start_node_with_timeout(number: u8, open_timeout: Duration) -> TestNode {
     let key_seed = [number; 32];
     let listen = vec!["127.0.0.1:0".parse().unwrap()];
-    let net = Net::start(NetConfig { key_seed, listen, open_within }).await.unwrap();
-    Node { id: NodeId(SecretKey::from_seed(key_seed).public()), net }
+    let net = Net::start(NetConfig { key_seed, listen, open_timeout }).await.unwrap();
+    TestNode { id: NodeId(SecretKey::from_seed(key_seed).public()), net }
 }
 
-fn address(node: &Node) -> String {
+fn address(node: &TestNode) -> String {
     node.net.handle.listen_addresses()[0].to_string()
 }
 
-async fn event(node: &mut Node) -> NetEvent {
-    timeout(SOON, node.net.events.recv()).await.expect("an event in time").expect("a running net")
+async fn next_event(node: &mut TestNode) -> NetEvent {
+    timeout(EVENT_TIMEOUT, node.net.events.recv())
+        .await
+        .expect("an event in time")
+        .expect("a running net")
 }
 
-async fn connected(node: &mut Node) -> NodeId {
-    match event(node).await {
+async fn expect_connected(node: &mut TestNode) -> NodeId {
+    match next_event(node).await {
         NetEvent::Connected { node, .. } => node,
         other => panic!("not connected: {other:?}"),
     }
 }
 
 /// Returns two nodes, the first of which has dialed the second.
-async fn pair() -> (Node, Node) {
-    pair_with(OPEN_WITHIN).await
+async fn pair() -> (TestNode, TestNode) {
+    pair_with_timeout(DEFAULT_OPEN_TIMEOUT).await
 }
 
-async fn pair_with(open_within: Duration) -> (Node, Node) {
-    let (mut a, mut b) = (node_with(1, open_within).await, node_with(2, open_within).await);
+async fn pair_with_timeout(open_timeout: Duration) -> (TestNode, TestNode) {
+    let (mut a, mut b) = (
+        start_node_with_timeout(1, open_timeout).await,
+        start_node_with_timeout(2, open_timeout).await,
+    );
     a.net.handle.dial(address(&b), Some(b.id));
-    assert_eq!(connected(&mut a).await, b.id);
-    assert_eq!(connected(&mut b).await, a.id);
+    assert_eq!(expect_connected(&mut a).await, b.id);
+    assert_eq!(expect_connected(&mut b).await, a.id);
     (a, b)
 }
 
 #[tokio::test]
-async fn a_leader_takes_the_connections_of_hundreds_of_members() {
+async fn leader_accepts_connections_from_hundreds_of_members() {
     const MEMBERS: u16 = 330;
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).unwrap();
-    let (mut leader, mut members) = (node(255).await, Vec::new());
+    let (mut leader, mut members) = (start_node(255).await, Vec::new());
     leader.net.handle.reserve(MEMBERS.into(), []);
     for number in 0..MEMBERS {
         let key_seed = *blake3::hash(&number.to_le_bytes()).as_bytes();
-        let config = NetConfig { key_seed, listen: Vec::new(), open_within: OPEN_WITHIN };
+        let config = NetConfig { key_seed, listen: Vec::new(), open_timeout: DEFAULT_OPEN_TIMEOUT };
         let mut member = Net::start(config).await.unwrap();
         member.handle.dial(address(&leader), Some(leader.id));
-        let id = connected(&mut leader).await;
+        let id = expect_connected(&mut leader).await;
         leader.net.handle.admit(id);
-        // A node can admit only a peer that it knows to be connected. It would cut this one off after `OPEN_WITHIN`.
-        let event = timeout(SOON, member.events.recv()).await.unwrap();
+        // A node can admit only a peer that it knows to be connected. It would cut this one off after `DEFAULT_OPEN_TIMEOUT`.
+        let event = timeout(EVENT_TIMEOUT, member.events.recv()).await.unwrap();
         assert!(matches!(event, Some(NetEvent::Connected { .. })), "{event:?}");
         member.handle.admit(leader.id);
         members.push(member);
@@ -86,7 +92,7 @@ async fn a_leader_takes_the_connections_of_hundreds_of_members() {
 }
 
 #[tokio::test]
-async fn control_passes_while_bulk_stands_still() {
+async fn control_frames_arrive_while_bulk_transfer_is_stalled() {
     let (a, mut b) = pair().await;
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
@@ -102,29 +108,35 @@ async fn control_passes_while_bulk_stands_still() {
     }
     // Nobody takes chunks from the queue of b yet.
     a.net.handle.send_control(b.id, b"hello".to_vec());
-    assert!(matches!(event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"hello"));
+    assert!(
+        matches!(next_event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"hello")
+    );
     for _ in 0..32 {
-        let chunk = timeout(SOON, b.net.bulk.recv()).await.unwrap().unwrap();
+        let chunk = timeout(EVENT_TIMEOUT, b.net.bulk.recv()).await.unwrap().unwrap();
         assert_eq!((chunk.from, chunk.frame.index, chunk.frame.bytes.len()), (a.id, 5, 1 << 20));
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_the_expected_one_is_not_connected() {
-    let (mut a, b) = (node(1).await, node(2).await);
+async fn dial_fails_if_the_peer_has_an_unexpected_id() {
+    let (mut a, b) = (start_node(1).await, start_node(2).await);
     a.net.handle.dial(address(&b), Some(NodeId(SecretKey::from_seed([9; 32]).public())));
-    assert!(matches!(event(&mut a).await, NetEvent::DialFailed { .. }));
+    assert!(matches!(next_event(&mut a).await, NetEvent::DialFailed { .. }));
 }
 
 #[tokio::test]
-async fn two_that_dial_each_other_keep_one_pair() {
-    let (mut a, mut b) = (node_with(1, AMPLE).await, node_with(2, AMPLE).await);
+async fn simultaneous_dials_leave_one_pair_of_connections() {
+    let (mut a, mut b) = (
+        start_node_with_timeout(1, LONG_HANDSHAKE_TIMEOUT).await,
+        start_node_with_timeout(2, LONG_HANDSHAKE_TIMEOUT).await,
+    );
     a.net.handle.dial(address(&b), Some(b.id));
     b.net.handle.dial(address(&a), Some(a.id));
     let mut up = 0_i32;
     // The first pair may be replaced, so this waits for two quiet seconds with a pair.
     while let Ok(event) =
-        timeout(if up == 0 { SOON } else { Duration::from_secs(2) }, event(&mut a)).await
+        timeout(if up == 0 { EVENT_TIMEOUT } else { Duration::from_secs(2) }, next_event(&mut a))
+            .await
     {
         match event {
             NetEvent::Connected { .. } => up += 1,
@@ -135,7 +147,7 @@ async fn two_that_dial_each_other_keep_one_pair() {
     assert_eq!(up, 1, "one pair, up");
     a.net.handle.send_control(b.id, b"still here".to_vec());
     loop {
-        if let NetEvent::Control { bytes, .. } = event(&mut b).await {
+        if let NetEvent::Control { bytes, .. } = next_event(&mut b).await {
             assert_eq!(bytes, b"still here");
             break;
         }
@@ -143,17 +155,17 @@ async fn two_that_dial_each_other_keep_one_pair() {
 }
 
 #[tokio::test]
-async fn a_second_address_of_a_connected_node_leaves_its_connections_alone() {
+async fn dialing_a_connected_node_again_keeps_its_connections() {
     let (mut a, mut b) = pair().await;
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
     a.net.handle.dial(address(&b), None);
     assert!(
-        matches!(event(&mut a).await, NetEvent::DialFailed { reason, .. } if reason == CONNECTED_ALREADY)
+        matches!(next_event(&mut a).await, NetEvent::DialFailed { reason, .. } if reason == CONNECTED_ALREADY)
     );
     a.net.handle.send_control(b.id, b"still here".to_vec());
     assert!(
-        matches!(event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")
+        matches!(next_event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")
     );
 }
 
@@ -164,32 +176,32 @@ async fn a_frame_over_the_limit_ends_the_connection() {
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
     a.net.handle.send_control(b.id, vec![0; 2 << 20]);
-    assert!(matches!(event(&mut b).await, NetEvent::Disconnected { .. }));
+    assert!(matches!(next_event(&mut b).await, NetEvent::Disconnected { .. }));
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_prove_itself_is_cut() {
+async fn unadmitted_peer_is_disconnected() {
     let (mut a, _b) = pair().await;
-    assert!(matches!(event(&mut a).await, NetEvent::Disconnected { .. }));
+    assert!(matches!(next_event(&mut a).await, NetEvent::Disconnected { .. }));
 }
 
 #[tokio::test]
-async fn a_peer_that_has_proved_itself_may_be_silent() {
+async fn admitted_peer_may_stay_idle() {
     // The pair must also connect within this time, on a busy machine.
-    let within = Duration::from_secs(3);
-    let (mut a, mut b) = pair_with(within).await;
+    let open_timeout = Duration::from_secs(3);
+    let (mut a, mut b) = pair_with_timeout(open_timeout).await;
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
-    tokio::time::sleep(2 * within).await;
+    tokio::time::sleep(2 * open_timeout).await;
     a.net.handle.send_control(b.id, b"still here".to_vec());
     assert!(
-        matches!(event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")
+        matches!(next_event(&mut b).await, NetEvent::Control { bytes, .. } if bytes == b"still here")
     );
     assert!(a.net.events.try_recv().is_err(), "nothing happened");
 }
 
 #[tokio::test]
-async fn a_long_frame_waits_until_its_sender_is_known() {
+async fn long_frame_waits_until_its_sender_is_admitted() {
     let (a, mut b) = pair().await;
     a.net.handle.send_control(b.id, vec![1; 200 << 10]);
     a.net.handle.send_control(b.id, vec![2; 8]);
@@ -197,17 +209,17 @@ async fn a_long_frame_waits_until_its_sender_is_known() {
     assert!(early.is_err(), "{early:?}");
     b.net.handle.admit(a.id);
     for length in [200 << 10, 8] {
-        let came = event(&mut b).await;
-        assert!(matches!(&came, NetEvent::Control { bytes, .. } if bytes.len() == length));
+        let received = next_event(&mut b).await;
+        assert!(matches!(&received, NetEvent::Control { bytes, .. } if bytes.len() == length));
     }
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_is_given_up_before_the_memory_is() {
+async fn peer_that_does_not_read_is_dropped_before_memory_runs_out() {
     let (mut a, b) = pair().await;
     // Node a is not admitted at b, so b does not read these frames.
     (0..64).for_each(|_| a.net.handle.send_control(b.id, vec![0; 1 << 20]));
-    match event(&mut a).await {
+    match next_event(&mut a).await {
         NetEvent::Disconnected { reason, .. } => {
             assert!(reason.contains("does not read"), "{reason}")
         }
@@ -216,17 +228,17 @@ async fn a_peer_that_takes_nothing_is_given_up_before_the_memory_is() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_busy_node_is_limited_by_its_bytes() {
+async fn receive_queues_are_limited_by_bytes() {
     let (a, b) = pair().await;
     a.net.handle.admit(b.id);
     b.net.handle.admit(a.id);
-    let reaches = async |length: &dyn Fn() -> usize, wanted| {
+    let reaches = async |length: &dyn Fn() -> usize, expected| {
         let grown = async {
-            while length() < wanted {
+            while length() < expected {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(SOON, grown).await.expect("it arrives in time");
+        timeout(EVENT_TIMEOUT, grown).await.expect("it arrives in time");
     };
     for sent in 1..=24 {
         a.net.handle.send_control(b.id, vec![0; 1 << 20]);
@@ -247,21 +259,23 @@ async fn what_waits_for_a_busy_node_is_limited_by_its_bytes() {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named() {
-    let a = node(1).await;
+async fn bind_error_names_the_port_in_use() {
+    let a = start_node(1).await;
     let listen = vec![a.net.handle.listen_addresses()[0]];
-    let error = Net::start(NetConfig { key_seed: [5; 32], listen, open_within: OPEN_WITHIN })
-        .await
-        .err()
-        .unwrap();
+    let error =
+        Net::start(NetConfig { key_seed: [5; 32], listen, open_timeout: DEFAULT_OPEN_TIMEOUT })
+            .await
+            .err()
+            .unwrap();
     assert!(error.to_string().contains(&address(&a)), "{error}");
 }
 
 #[tokio::test]
-async fn a_port_that_is_just_being_closed_is_taken() {
+async fn bind_waits_for_a_port_that_is_being_closed() {
     let closing = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = vec![closing.local_addr().unwrap()];
-    let config = NetConfig { key_seed: [5; 32], listen: listen.clone(), open_within: OPEN_WITHIN };
+    let config =
+        NetConfig { key_seed: [5; 32], listen: listen.clone(), open_timeout: DEFAULT_OPEN_TIMEOUT };
     // The start comes first, and runs until it has to wait.
     let (net, ()) = tokio::join!(Net::start(config), async { drop(closing) });
     assert_eq!(net.unwrap().handle.listen_addresses(), listen);
@@ -271,7 +285,7 @@ async fn a_port_that_is_just_being_closed_is_taken() {
 async fn twenty_nodes_make_a_full_mesh() {
     let mut nodes = Vec::new();
     for number in 1..=20 {
-        nodes.push(node_with(number, AMPLE).await);
+        nodes.push(start_node_with_timeout(number, LONG_HANDSHAKE_TIMEOUT).await);
     }
     for (at, from) in nodes.iter().enumerate() {
         for to in &nodes[at + 1..] {
@@ -282,7 +296,7 @@ async fn twenty_nodes_make_a_full_mesh() {
         let mut met = std::collections::BTreeSet::new();
         while met.len() < 19 {
             if let NetEvent::Connected { node, .. } =
-                timeout(AMPLE, node.net.events.recv()).await.unwrap().unwrap()
+                timeout(LONG_HANDSHAKE_TIMEOUT, node.net.events.recv()).await.unwrap().unwrap()
             {
                 met.insert(node);
             }

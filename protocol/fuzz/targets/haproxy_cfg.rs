@@ -3,33 +3,33 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../node/balancer/src/configuration/additions.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/additions.rs"]
 mod additions;
-#[path = "../../../node/balancer/src/configuration/backend.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/backend.rs"]
 mod backend;
-#[path = "../../../node/api/src/view/balanced.rs"]
+#[path = "../../../node/api/src/view/balancer_types.rs"]
 mod balanced;
 #[path = "../../../node/api/src/balancer_kind.rs"]
 mod balancer_kind;
-#[path = "../../../node/balancer/src/configuration/canary.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/canary.rs"]
 mod canary;
-#[path = "../../../node/balancer/src/configuration/edit.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/edit.rs"]
 mod edit;
-#[path = "../../../node/balancer/src/configuration/existing.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/custom_backend.rs"]
 mod existing;
-#[path = "../../../node/balancer/src/configuration/files.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/files.rs"]
 mod files;
-#[path = "../../../node/balancer/src/configuration/health_check.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/health_check.rs"]
 mod health_check;
-#[path = "../../../node/balancer/src/configuration/references.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/references.rs"]
 mod references;
-#[path = "../../../node/balancer/src/configuration/section.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/markers.rs"]
 mod section;
-#[path = "../../../node/balancer/src/configuration/servers.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/server_lines.rs"]
 mod servers;
-#[path = "../../../node/balancer/src/configuration/settings.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/settings.rs"]
 mod settings;
-#[path = "../../../node/balancer/src/configuration/syntax.rs"]
+#[path = "../../../node/balancer/src/haproxy_config/syntax.rs"]
 mod syntax;
 
 // The included files name the crate of the API, of which they need only two files.
@@ -62,7 +62,7 @@ fuzz_target!(|data: &[u8]| {
         ..BalancerView::default()
     };
     let (group, backend) = ("web".parse().unwrap(), choice(2).then(|| "shop".to_owned()));
-    let request = edit::Request {
+    let request = edit::HaProxyRequest {
         group,
         backend,
         httpchk: None,
@@ -74,9 +74,9 @@ fuzz_target!(|data: &[u8]| {
     let text = saved::decode(data);
     let (own, later) = text.split_once('\x0c').unwrap_or((&text, ""));
     let files =
-        files::Files { later: vec![("later.cfg".into(), later.to_owned())], ..Default::default() };
+        files::SurroundingFiles { later: vec![("later.cfg".into(), later.to_owned())], ..Default::default() };
     let lookup = &|host: &str| Vec::from_iter(host.parse().ok());
-    let edit = edit::Edit {
+    let edit = edit::BackendEdit {
         request: &request,
         files: &files,
         view: &view,
@@ -84,9 +84,9 @@ fuzz_target!(|data: &[u8]| {
         lookup,
     };
     if let Ok(edited) = edit.of(own) {
-        let after = files::in_form_of(own, &edited.text);
+        let after = files::restore_line_endings(own, &edited.text);
         assert_eq!(files::plain(&after), files::plain(&edited.text));
         assert_eq!(files::difference(own, &after).is_empty(), own == after);
-        let _ = settings::time_of_checks(&edited.text, &edited.backend);
+        let _ = settings::check_duration(&edited.text, &edited.backend);
     }
 });

@@ -27,7 +27,7 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(frame.header().len() + frame.bytes.len(), size_of::<u32>() + data.len());
     }
     let line = String::from_utf8_lossy(data);
-    let _ = check_request::group_asked_for(&line).unwrap_or(&line).parse::<GroupName>();
+    let _ = check_request::requested_group(&line).unwrap_or(&line).parse::<GroupName>();
     let _ = codec::decode_with_min_level::<Header>(data);
     if let Ok(signed) = codec::decode::<SignedHeader>(data) {
         let _ = release::verify(&signed, MeshId([1; 32]), &KnownCredentials::default());

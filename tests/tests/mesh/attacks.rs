@@ -13,7 +13,7 @@ use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
-use baton_net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_net::{DEFAULT_OPEN_TIMEOUT, Net, NetConfig, NetEvent};
 use baton_protocol::replica::LogMessage;
 use baton_protocol::wire::Message;
 use baton_release::header::Header;
@@ -102,7 +102,8 @@ impl<'a> Intruder<'a> {
     /// Connects to a node, with the key of this number.
     fn connect(mesh: &'a Mesh, at: usize, number: u8) -> Self {
         let (runtime, listen) = (Runtime::new().unwrap(), vec!["127.0.0.1:0".parse().unwrap()]);
-        let config = NetConfig { key_seed: [number; 32], listen, open_within: OPEN_WITHIN };
+        let config =
+            NetConfig { key_seed: [number; 32], listen, open_timeout: DEFAULT_OPEN_TIMEOUT };
         let mut net = runtime.block_on(Net::start(config)).unwrap();
         net.handle.dial(mesh.address(at), None);
         let event = net.events.blocking_recv();

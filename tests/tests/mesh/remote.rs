@@ -203,7 +203,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     mesh.deploy("v1");
     mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).code(0);
     let thief = Thief::new(&new_key(&mesh, "github", "web", "web"), &address);
-    for call in baton_node::server::calls() {
+    for call in baton_node::server::endpoints() {
         let path = call.path.replace("{group}", "db").replace("{name}", "n3");
         let refused = thief.call(call.method.as_str(), &path, b"{}");
         assert!(refused.is_err(), "{call:?}: {refused:?}");
@@ -246,7 +246,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let abort = br#"{"order": "abort", "person": ""}"#;
     let pass = LogAccessPass::sign(&thief.signer, by, &"db".parse().unwrap());
     let lines = serde_json::to_vec(&json!({"query": {}, "pass": pass})).unwrap();
-    for call in remote::calls() {
+    for call in remote::endpoints() {
         let bodies: Vec<&[u8]> = match call.path {
             // The server proves its membership to every key that the mesh knows.
             "/v1/member" => continue,

@@ -4,11 +4,11 @@ mod others;
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_base::id::GroupName;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_provision::adoption::{self, Request, give_back};
+use baton_provision::adoption::{self, AdoptOptions, unadopt};
 
 use crate::laptop::relay::Relay;
 use crate::options::group::GroupOption;
@@ -43,7 +43,7 @@ pub struct Arguments {
     container: Option<String>,
     /// Engine that runs the container, if both have one of this name: docker or podman.
     #[arg(long, requires = "container")]
-    engine: Option<Engine>,
+    engine: Option<ContainerEngine>,
     /// Group of the servers that run this service.
     #[arg(short, long)]
     group: GroupName,
@@ -100,7 +100,7 @@ pub struct UnadoptArguments {
 }
 
 /// Adopts the service, here and on the other servers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let (first, others) = match &shared.laptop {
         // With --ssh, that server logs in to the others.
         Some(laptop) if laptop.is_named => {
@@ -127,7 +127,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         config,
         ..
     } = arguments;
-    let request = Request {
+    let request = AdoptOptions {
         units,
         together,
         container,
@@ -144,7 +144,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     };
     let exit = match first {
         Some(server) => Relay::new(others::words(&request)).run(&server).await?,
-        None => adoption::run(&shared.caller(), &request).await?,
+        None => adoption::run(&shared.context(), &request).await?,
     };
     if exit == Exit::Done && !dry_run {
         others.adopt(&request)?;
@@ -153,8 +153,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Ends the adoption on this server.
-pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> Outcome {
+pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> CommandResult {
     let UnadoptArguments { group, last, config } = arguments;
     let group = group.resolve(&shared.client()).await?;
-    give_back::run(&shared.caller(), &group, last, &config).await
+    unadopt::run(&shared.context(), &group, last, &config).await
 }

@@ -1,9 +1,9 @@
 //! Adoption on the other servers of a group, and at their balancer, over ssh.
 
-use baton_api::exit::Failed;
-use baton_api::view::{NodeView, Status};
+use baton_api::exit::CommandError;
+use baton_api::view::{MeshStatus, NodeView};
 use baton_mesh::trust::certificate::MemberRole;
-use baton_provision::adoption::Request;
+use baton_provision::adoption::AdoptOptions;
 
 use super::Arguments;
 use crate::laptop::Laptop;
@@ -26,7 +26,7 @@ pub(super) struct Others {
 
 impl Others {
     /// Logs in to each server, before anything is changed.
-    pub(super) fn connect(arguments: &Arguments) -> Result<Self, Failed> {
+    pub(super) fn connect(arguments: &Arguments) -> Result<Self, CommandError> {
         let servers = arguments.with.iter().map(|host| Remote::connect(host.as_str()));
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
@@ -35,7 +35,10 @@ impl Others {
     }
 
     /// Logs in to each server from a laptop. Also returns the first one, whose files become the first release.
-    pub(super) fn open(laptop: &Laptop, arguments: &Arguments) -> Result<(Remote, Self), Failed> {
+    pub(super) fn open(
+        laptop: &Laptop,
+        arguments: &Arguments,
+    ) -> Result<(Remote, Self), CommandError> {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
             let entry = laptop.enter()?;
@@ -44,21 +47,21 @@ impl Others {
                 it.role == MemberRole::Member && Some(&it.name) != arguments.balancer.as_ref()
             });
             // That server has a key for releases.
-            let here = entry.ask::<Status>("status", Input::Nothing)?.node;
+            let here = entry.ask::<MeshStatus>("status", Input::Nothing)?.node;
             nodes.sort_by_key(|it| Some(&it.name) != here.as_ref());
             hosts.extend(nodes.into_iter().map(|it| it.name));
         }
         let open = |host: &String| Remote::open(laptop.login_of(host));
-        let (first, others) = hosts
-            .split_first()
-            .ok_or_else(|| Failed::refused("name the servers that run the service: --with"))?;
+        let (first, others) = hosts.split_first().ok_or_else(|| {
+            CommandError::refused("name the servers that run the service: --with")
+        })?;
         let first = open(first)?;
         let servers = others.iter().map(open).collect::<Result<_, _>>()?;
         Ok((first, Self { servers, balancer: arguments.balancer.as_ref().map(open).transpose()? }))
     }
 
     /// Adopts the same service on each server. Then lets the balancer drain them.
-    pub(super) fn adopt(&self, request: &Request) -> Result<(), Failed> {
+    pub(super) fn adopt(&self, request: &AdoptOptions) -> Result<(), CommandError> {
         for server in &self.servers {
             run(server, &Relay::new(words(request)).line())?;
         }
@@ -89,8 +92,8 @@ impl Others {
 }
 
 /// Returns the words that adopt the service on another server, with the same options.
-pub(super) fn words(request: &Request) -> Vec<String> {
-    let Request {
+pub(super) fn words(request: &AdoptOptions) -> Vec<String> {
+    let AdoptOptions {
         units,
         together,
         container,
@@ -122,7 +125,7 @@ pub(super) fn words(request: &Request) -> Vec<String> {
 }
 
 /// Runs a command, and prints its output with the name of the server.
-fn run(server: &Remote, command: &str) -> Result<(), Failed> {
+fn run(server: &Remote, command: &str) -> Result<(), CommandError> {
     let (host, ended) = (&server.host, server.run(command, Input::Nothing)?);
     ended.stdout.lines().for_each(|line| print_line(&format!("{host}: {line}")));
     if ended.succeeded {
@@ -130,5 +133,5 @@ fn run(server: &Remote, command: &str) -> Result<(), Failed> {
     }
     let why = ended.stderr.trim().trim_start_matches("baton: ");
     let why = if why.is_empty() { "the adoption has stopped, for the reason above" } else { why };
-    Err(Failed::error(format!("{host}: {why}\nThen repeat this command")))
+    Err(CommandError::error(format!("{host}: {why}\nThen repeat this command")))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
-use baton_host::config::{KEYS, Key, Shape};
+use baton_host::config::{ConfigKey, KEYS, ValueType};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 /// Keys that every command has as an option of its own.
@@ -20,23 +20,23 @@ impl KeyFlags {
     }
 }
 
-fn keys() -> impl Iterator<Item = &'static Key> {
+fn keys() -> impl Iterator<Item = &'static ConfigKey> {
     KEYS.iter().filter(|key| !SHARED.contains(&key.name))
 }
 
 /// Returns whether the flag stands alone. That of a switch which is on by default takes a value.
-fn is_turned_on(key: &Key) -> bool {
+fn is_turned_on(key: &ConfigKey) -> bool {
     key.default != Some("true")
 }
 
-fn flag(key: &'static Key) -> Arg {
+fn flag(key: &'static ConfigKey) -> Arg {
     let help = key.doc.join(" ");
     let flag = Arg::new(key.name).long(key.flag()).help(help);
-    match key.shape {
-        Shape::Text => flag.value_name("VALUE"),
-        Shape::List => flag.value_name("VALUE").value_delimiter(',').action(ArgAction::Append),
-        Shape::Switch if is_turned_on(key) => flag.action(ArgAction::SetTrue),
-        Shape::Switch => flag.value_name("true|false"),
+    match key.value_type {
+        ValueType::Text => flag.value_name("VALUE"),
+        ValueType::List => flag.value_name("VALUE").value_delimiter(',').action(ArgAction::Append),
+        ValueType::Switch if is_turned_on(key) => flag.action(ArgAction::SetTrue),
+        ValueType::Switch => flag.value_name("true|false"),
     }
 }
 
@@ -52,11 +52,11 @@ impl Args for KeyFlags {
 
 impl FromArgMatches for KeyFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let value = |key: &Key| match key.shape {
-            Shape::Switch if is_turned_on(key) => {
+        let value = |key: &ConfigKey| match key.value_type {
+            ValueType::Switch if is_turned_on(key) => {
                 matches.get_flag(key.name).then(|| "true".to_owned())
             }
-            Shape::Switch | Shape::Text | Shape::List => {
+            ValueType::Switch | ValueType::Text | ValueType::List => {
                 let values = matches.get_many::<String>(key.name)?;
                 Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
             }

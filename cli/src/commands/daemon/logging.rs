@@ -163,7 +163,7 @@ mod tests {
         let log = tracing_subscriber::fmt().with_env_filter(with_crates(filter)).finish();
         tracing::subscriber::with_default(log, || {
             [
-                tracing::enabled!(target: "baton_balancer::nginx::steering", Level::DEBUG),
+                tracing::enabled!(target: "baton_balancer::nginx::controller", Level::DEBUG),
                 tracing::enabled!(target: "baton_host::store::disk", Level::DEBUG),
             ]
         })

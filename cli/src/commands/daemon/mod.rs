@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_host::config::Config;
 use baton_host::keys::KeyError;
 use baton_node::daemon::DaemonError;
@@ -43,7 +43,7 @@ pub struct Arguments {
 }
 
 /// Reads the config and runs the node.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     if arguments.example_config {
         crate::terminal::output::print_line(&Config::example());
         return Ok(Exit::Done);
@@ -64,28 +64,31 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     logging::start(config.monitoring.log_format);
     let ended =
         baton_node::daemon::run(config, Arc::new(move || load().map_err(|it| it.message))).await;
-    if let Err(error @ DaemonError::Node(NodeError::StartsAgain | NodeError::Reloads)) = &ended {
+    if let Err(
+        error @ DaemonError::Node(NodeError::RestartAfterRestore | NodeError::RestartForReload),
+    ) = &ended
+    {
         tell_line(&error.to_string());
         // Not every daemon has a service manager that would start it again.
         let mut words = std::env::args_os();
         let name = words.next().unwrap_or_default();
-        return Err(Failed::error(
-            Command::new(std::env::current_exe().map_err(Failed::error)?)
+        return Err(CommandError::error(
+            Command::new(std::env::current_exe().map_err(CommandError::error)?)
                 .arg0(name)
                 .args(words)
                 .exec(),
         ));
     }
-    ended.map_err(|error| Failed {
+    ended.map_err(|error| CommandError {
         message: error.to_string(),
         exit: match error {
             // This code keeps a service manager from restarting the daemon before a person has acted.
             DaemonError::Node(
                 NodeError::NoMesh
                 | NodeError::NoTokenFile(_)
-                | NodeError::Keys(KeyError::FirstFormat(_)),
+                | NodeError::Keys(KeyError::FormatV1(_)),
             ) => Exit::Paused,
-            DaemonError::Node(NodeError::Copy { .. }) => Exit::Refused,
+            DaemonError::Node(NodeError::CopiedDataDir { .. }) => Exit::Refused,
             _ => Exit::Error,
         },
     })?;

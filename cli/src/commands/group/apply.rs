@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use serde_json::{Value, json};
 
 use super::change::{Approval, Change, Proposal, Source};
@@ -39,7 +39,7 @@ pub struct Arguments {
 pub async fn run(
     shared: &Shared,
     Arguments { file, dry_run, files, approval }: Arguments,
-) -> Outcome {
+) -> CommandResult {
     let mut document = document::read(if relay::is_relayed() { Path::new("-") } else { &file })?;
     let site = DomainOptions::from(files);
     site.check_beside(&document)?;
@@ -89,7 +89,7 @@ async fn report(
     shared: &Shared,
     Change { group, .. }: &Change,
     Applied { proposal, mut lines, .. }: Applied,
-) -> Outcome {
+) -> CommandResult {
     let result = result(&proposal, !lines.is_empty());
     warn_of_effects(shared, group).await;
     lines.push(format!(

@@ -1,6 +1,6 @@
 //! Option `--builder` of `baton group create`: a server that builds the releases of a group, and need not run them.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::{GroupName, KeyId, NodeName};
 use baton_mesh::trust::credential::{Rights, Scope};
 
@@ -19,7 +19,7 @@ pub(super) async fn enter(
     mesh: &Mesh,
     group: &GroupName,
     host: &str,
-) -> Result<(Option<Server>, Option<Connected>), Failed> {
+) -> Result<(Option<Server>, Option<Connected>), CommandError> {
     let is_member = mesh.nodes().await?.iter().any(|it| it.name == host);
     Ok(match host.parse::<NodeName>() {
         Ok(name) if is_member => {
@@ -32,10 +32,14 @@ pub(super) async fn enter(
 }
 
 /// Installs baton on a new builder, and lets it into the mesh.
-pub(super) async fn admit(shared: &Shared, mesh: &Mesh, new: Connected) -> Result<Server, Failed> {
+pub(super) async fn admit(
+    shared: &Shared,
+    mesh: &Mesh,
+    new: Connected,
+) -> Result<Server, CommandError> {
     let added = new.with_keys(false).add(shared, mesh).await?.pop();
     let (name, access) =
-        added.ok_or_else(|| Failed::error("the builder has not joined the mesh"))?;
+        added.ok_or_else(|| CommandError::error("the builder has not joined the mesh"))?;
     Ok(Server { name: name.to_string(), access, reloads: false })
 }
 
@@ -45,7 +49,7 @@ pub(super) async fn authorize(
     mesh: &Mesh,
     group: &GroupName,
     builder: &Server,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let own: Option<(KeyId, Rights)> = builder.access.take(Step::OwnKey).await?;
     match (own, &builder.access) {
         (Some((key, rights)), _) if !rights.services.is_empty() => {
@@ -62,14 +66,14 @@ pub(super) async fn authorize(
             };
             replace_key(mesh, server, rights.clone()).await?;
             shared.tell(|| {
-                baton_api::with_todays_names(format!(
+                baton_api::with_current_names(format!(
                     "{}: has a new key, which signs {rights}",
                     builder.name
                 ))
             });
         }
         (_, Mesh::Here(_)) => {
-            return Err(Failed::refused(
+            return Err(CommandError::refused(
                 "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: baton recover",
             ));
         }

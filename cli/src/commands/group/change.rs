@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{GroupView, Status};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{GroupView, MeshStatus};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
@@ -76,7 +76,7 @@ impl Change {
     }
 
     /// Returns the document that is to replace this one.
-    pub fn applied_to(&self, before: &GroupDocument) -> Result<GroupDocument, Failed> {
+    pub fn applied_to(&self, before: &GroupDocument) -> Result<GroupDocument, CommandError> {
         let mut after = GroupDocument { generation: None, ..before.clone() };
         match &self.source {
             Source::Create => {}
@@ -94,14 +94,18 @@ impl Change {
     }
 
     /// Asks the mesh what the change would do.
-    pub async fn propose(&self, mesh: &Mesh, status: &Status) -> Result<Proposal, Failed> {
+    pub async fn propose(
+        &self,
+        mesh: &Mesh,
+        status: &MeshStatus,
+    ) -> Result<Proposal, CommandError> {
         let view = status.group(&self.group);
         let has_documents =
             status.level.as_ref().is_some_and(|level| Level(level.highest) >= Level::SIXTH);
         let DocumentView { document: before, generation, .. } = match has_documents {
             true => mesh.take(Step::Document(self.group.clone())).await?,
             false if self.is_file() => {
-                return Err(Failed::refused(
+                return Err(CommandError::refused(
                     "the servers have an older baton, which takes no such file: baton upgrade",
                 ));
             }
@@ -128,7 +132,7 @@ impl Change {
                             || !after.domains.is_empty()
                             || !after.behind.is_empty()) =>
             {
-                return Err(Failed::refused(
+                return Err(CommandError::refused(
                     "the servers have an older baton, which cannot make this change: baton upgrade",
                 ));
             }
@@ -142,8 +146,8 @@ impl Change {
         mut self,
         shared: &Shared,
         mesh: &Mesh,
-        report: impl AsyncFnOnce(&Self, Applied) -> Outcome,
-    ) -> Outcome {
+        report: impl AsyncFnOnce(&Self, Applied) -> CommandResult,
+    ) -> CommandResult {
         let is_plain = !self.is_file() && !self.options.concern_servers();
         let mut prepared = match relay::is_relayed() || is_plain {
             true => None,
@@ -160,7 +164,7 @@ impl Change {
             let hash = (!own.0.is_empty()).then(|| own.hash());
             lines::store(mesh, &group, own).await?;
             hash.iter().for_each(|hash| shared.tell(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
-            Ok::<_, Failed>(())
+            Ok::<_, CommandError>(())
         };
         store().await?;
         let outcome = match mesh {
@@ -178,7 +182,7 @@ impl Change {
         outcome
     }
 
-    fn relayed(&self) -> Result<Relay, Failed> {
+    fn relayed(&self) -> Result<Relay, CommandError> {
         let seen = self
             .approval
             .seen_generation
@@ -220,8 +224,8 @@ pub fn check_front(
     view: Option<&GroupView>,
     before: &GroupDocument,
     after: &GroupDocument,
-) -> Result<(), Failed> {
-    let (group, refuse) = (&after.name, |why: String| Err(Failed::refused(why)));
+) -> Result<(), CommandError> {
+    let (group, refuse) = (&after.name, |why: String| Err(CommandError::refused(why)));
     if !after.behind.is_empty() && !after.balancers.is_empty() {
         return refuse("a group has either --balancer, which baton steers, or --behind".to_owned());
     }

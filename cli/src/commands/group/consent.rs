@@ -1,6 +1,6 @@
 //! Words for the effect of a change, and the consent that it needs.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::document::preview::{ChangePreview, RemovedItem};
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
@@ -70,7 +70,7 @@ impl Change {
         &mut self,
         proposal: &Proposal,
         lines: Option<&ConfigSnippets>,
-    ) -> Result<Agreement, Failed> {
+    ) -> Result<Agreement, CommandError> {
         let (preview, given) = (&proposal.preview, &self.approval.consent.given);
         let is_unnamed = |removal: &RemovedItem| {
             !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
@@ -95,7 +95,7 @@ impl Change {
             return Err(outdated_file(proposal.generation));
         }
         if given.yes && !self.approval.allow_removal && !preview.removals.is_empty() {
-            return Err(Failed::refused(
+            return Err(CommandError::refused(
                 "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
             ));
         }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::collect::CollectTree as _;
 use baton_base::level::Level;
 use baton_files::runnable::SERVICE_FILE;
-use baton_provision::conversion::{Proposal, Target, keys};
+use baton_provision::conversion::{ConversionProposal, ConversionTarget, keys};
 use serde_json::json;
 
 use crate::maintenance::turns::Turns;
@@ -38,17 +38,24 @@ pub struct Arguments {
     yes: bool,
 }
 
-pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Arguments) -> Outcome {
-    let (mesh, target) = (Mesh::of(shared)?, if back { Target::Adopted } else { Target::Written });
+pub async fn run(
+    shared: &Shared,
+    Arguments { group, back, dry_run, yes }: Arguments,
+) -> CommandResult {
+    let (mesh, target) = (
+        Mesh::of(shared)?,
+        if back { ConversionTarget::Adopted } else { ConversionTarget::Written },
+    );
     let status = mesh.status().await?;
     let group = group.option().among(&status.groups)?;
     if status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "a conversion needs level 6. Once all servers have this version of baton: baton level raise",
         ));
     }
-    if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_over()) {
-        return Err(Failed {
+    if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_finished())
+    {
+        return Err(CommandError {
             exit: Exit::Conflict,
             message: format!(
                 "a rollout of {group} is under way: baton rollout show -g {group} --wait"
@@ -61,15 +68,15 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
     }
     let steps =
         logins.iter().map(|login| (login.clone(), Step::ProposeConversion(group.clone(), target)));
-    let proposals: Vec<Proposal> =
+    let proposals: Vec<ConversionProposal> =
         preparation::on_all(steps.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
         turns.left.iter().cloned().zip(proposals.iter().map(|proposal| proposal.shown.clone())),
     );
-    let Proposal { keys, port, .. } = proposals
+    let ConversionProposal { keys, port, .. } = proposals
         .first()
         .cloned()
-        .ok_or_else(|| Failed::refused(format!("{group} has no server")))?;
+        .ok_or_else(|| CommandError::refused(format!("{group} has no server")))?;
     for ((_, plan), other) in
         plans.iter_mut().zip(&proposals).filter(|(_, other)| other.keys != keys && !back)
     {
@@ -84,7 +91,7 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
     }
     let file = project_file(service)
         .filter(|_| !back && !is_delicate)
-        .and_then(|text| keys::added_to(&text, &keys, &port));
+        .and_then(|text| keys::add_to_file(&text, &keys, &port));
     if !back {
         let heading = if file.is_some() {
             "baton.toml gets ${port} in its health check, and these keys:"
@@ -118,8 +125,8 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
         .take(shared, |server| {
             let (found, group, server) = (servers.remove(server), group.clone(), server.to_owned());
             async move {
-                let (login, proposal) =
-                    found.ok_or_else(|| Failed::error(format!("{server} has had its turn")))?;
+                let (login, proposal) = found
+                    .ok_or_else(|| CommandError::error(format!("{server} has had its turn")))?;
                 login
                     .take::<()>(Step::Convert(group, target, Box::new(proposal)))
                     .await
@@ -130,7 +137,7 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
         .await?;
     if let Some(text) = &file {
         baton_files::file::replace(Path::new(SERVICE_FILE), text)
-            .map_err(|error| Failed::error(format!("{SERVICE_FILE}: {error}")))?;
+            .map_err(|error| CommandError::error(format!("{SERVICE_FILE}: {error}")))?;
     }
     let next = if file.is_some() {
         ". Commit baton.toml, and deploy it before you add a second port"
@@ -149,9 +156,11 @@ fn project_file(service: Option<&str>) -> Option<String> {
 }
 
 /// Drops the lines about the permit that stand before a server's error.
-fn without_progress(server: &str, failed: Failed) -> Failed {
+fn without_progress(server: &str, failed: CommandError) -> CommandError {
     match failed.message.split_once("\nbaton: ") {
-        Some((_, cause)) => Failed { message: format!("{server}: {cause}"), exit: failed.exit },
+        Some((_, cause)) => {
+            CommandError { message: format!("{server}: {cause}"), exit: failed.exit }
+        }
         None => failed,
     }
 }

@@ -1,6 +1,6 @@
 //! `baton group create`: defines a group in the mesh, so that no server needs a line for it.
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use serde_json::json;
@@ -35,7 +35,10 @@ pub struct Arguments {
     approval: Approval,
 }
 
-pub async fn run(shared: &Shared, Arguments { group, options, approval }: Arguments) -> Outcome {
+pub async fn run(
+    shared: &Shared,
+    Arguments { group, options, approval }: Arguments,
+) -> CommandResult {
     let change = Change::new(group, Source::Create, options, approval);
     change
         .run(shared, &Mesh::of(shared)?, async |change, applied| {
@@ -48,7 +51,7 @@ async fn report(
     shared: &Shared,
     Change { group, options, .. }: &Change,
     Applied { earlier, mut lines, .. }: Applied,
-) -> Outcome {
+) -> CommandResult {
     let view = view_of(shared, group).await?;
     warn_of_effects(shared, group).await;
     lines.extend(next_step(&view, !options.persist.is_empty()));

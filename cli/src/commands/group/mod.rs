@@ -18,7 +18,7 @@ mod show;
 mod suspend;
 mod turns;
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::suspension::SuspensionKind;
 
@@ -53,7 +53,7 @@ pub enum Command {
     Remove(remove::Arguments),
 }
 
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     match command {
         Command::Create(arguments) => create::run(shared, *arguments).await,
         Command::Set(arguments) => set::run(shared, *arguments).await,

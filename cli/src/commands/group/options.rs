@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::cluster::document::GroupDocument;
@@ -137,14 +137,16 @@ impl Options {
         self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
-    pub fn edit(&self, document: &mut GroupDocument, merge: Merge) -> Result<(), Failed> {
+    pub fn edit(&self, document: &mut GroupDocument, merge: Merge) -> Result<(), CommandError> {
         document.servers.retain(|_| merge == Merge::Add || self.servers.is_empty());
         document.servers.extend(self.servers.iter().cloned());
         document.balancers.retain(|_| merge == Merge::Add || self.balancers.is_empty());
         document.balancers.extend(self.balancers());
         if let Some(builder) = &self.builder {
-            document.builder =
-                (builder != NONE).then(|| builder.parse()).transpose().map_err(Failed::refused)?;
+            document.builder = (builder != NONE)
+                .then(|| builder.parse())
+                .transpose()
+                .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
         let behind = self.outer.applied_to(document.external_balancer().as_ref())?;

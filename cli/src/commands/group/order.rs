@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use baton_api::caller::person;
+use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::{Exit, Failed};
-use baton_api::request::{ByPerson, GroupRequest};
+use baton_api::exit::{CommandError, Exit};
+use baton_api::request::{AdminRequest, GroupRequest};
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
@@ -43,7 +43,7 @@ pub struct Applied {
 }
 
 impl Change {
-    pub async fn order(&self, shared: &Shared) -> Result<Applied, Failed> {
+    pub async fn order(&self, shared: &Shared) -> Result<Applied, CommandError> {
         let (group, options, client) = (&self.group, &self.options, shared.client());
         let view = view_of(shared, group).await.ok();
         // The service is no part of the document, and its refusal must leave the group as it is.
@@ -52,7 +52,7 @@ impl Change {
         {
             let change =
                 PolicyChange { service: policy.service.clone(), ..PolicyChange::default() };
-            client.set_group(group, &GroupRequest { change, person: person() }).await?;
+            client.set_group(group, &GroupRequest { change, person: user_name() }).await?;
         }
         let mut attempts = 1..ATTEMPTS_MAX;
         let proposal = loop {
@@ -71,7 +71,7 @@ impl Change {
         };
         let (Proposal { before, after, preview, .. }, mut lines) = (&proposal, Vec::new());
         if options.forgets_balancers() {
-            client.forget_balancers(group, &ByPerson { person: person() }).await?;
+            client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }
         let layout = |document: &GroupDocument| {
             (document.port, document.second_port, document.persist.clone())
@@ -101,7 +101,7 @@ impl Change {
                     &SettingsRequest {
                         vars: options.vars(),
                         no_restart: true,
-                        person: person(),
+                        person: user_name(),
                         ..Default::default()
                     },
                 )
@@ -129,7 +129,7 @@ impl Change {
                     group,
                     &DefinitionRequest {
                         domains: Some(after.served_domains()),
-                        person: person(),
+                        person: user_name(),
                         ..Default::default()
                     },
                 )
@@ -173,7 +173,7 @@ impl Change {
         before: GroupDocument,
         after: GroupDocument,
         generation: u64,
-    ) -> Result<Proposal, Failed> {
+    ) -> Result<Proposal, CommandError> {
         let (client, group) = (shared.client(), &self.group);
         let request = |dry_run| DocumentRequest {
             dry_run,
@@ -187,7 +187,7 @@ impl Change {
             }
             let closed: BTreeSet<NodeName> = &preview.restarts - &preview.prepared;
             if moves_site && !closed.is_empty() {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "the site of {group} is not prepared for the new port on {}. Run there: baton server prepare -g {group} --port {}. If you have changed the site's file, add that `listen` yourself",
                     listed(&closed),
                     after.port.unwrap_or_default()

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::client::Client;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::ByPerson;
+use baton_api::client::ApiClient;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::AdminRequest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use serde_json::json;
@@ -42,7 +42,7 @@ pub struct Arguments {
 }
 
 /// Removes a group from the mesh, and then from its servers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     if relay::is_relayed() || (shared.laptop.is_none() && !is_system_node(shared)) {
         return remove(shared, arguments).await;
     }
@@ -87,14 +87,14 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(exit)
 }
 
-async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome {
+async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> CommandResult {
     let client = shared.client();
     let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
     let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
     let servers: Vec<_> = nodes.map(|it| it.name).collect();
     let effect = format!("this stops the service of {group} on {}", servers.join(", "));
     if !servers.is_empty() && !yes && !is_affirmed(&format!("{effect}. Go on?")) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{effect}. To do so: baton group remove {group} --yes"
         )));
     }
@@ -105,7 +105,7 @@ async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome
     let is_under_way =
         status.group(&group).is_none() && status.uncleared.contains_key(group.as_str());
     if !is_under_way {
-        client.remove_group(&group, &ByPerson { person: person() }).await?;
+        client.remove_group(&group, &AdminRequest { person: user_name() }).await?;
     }
     let left = wait_for_servers(&client, &group).await?;
     let mut words = format!("{group} is removed");
@@ -127,9 +127,9 @@ async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome
 
 /// Waits for the servers that answer, and returns those that have not stopped the service.
 pub async fn wait_for_servers(
-    client: &Client,
+    client: &ApiClient,
     group: &GroupName,
-) -> Result<BTreeSet<String>, Failed> {
+) -> Result<BTreeSet<String>, CommandError> {
     let until = Instant::now() + STOPPED_WITHIN;
     loop {
         let mut status = match client.status().await {

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
-use baton_api::view::Status;
+use baton_api::view::MeshStatus;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
-use baton_provision::preparation::{Blueprint, Role};
+use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::document::preview::RemovedItem;
 use baton_rollout::cluster::settings::definition::GroupKind;
@@ -72,9 +72,9 @@ impl Proposal {
     }
 
     /// Returns the servers that need more than baton itself.
-    fn roles(&self) -> BTreeMap<NodeName, Role> {
+    fn roles(&self) -> BTreeMap<NodeName, GroupRole> {
         let (Self { before, after, preview, .. }, mut roles) =
-            (self, BTreeMap::<NodeName, Role>::new());
+            (self, BTreeMap::<NodeName, GroupRole>::new());
         for name in after
             .servers
             .union(&preview.joined)
@@ -93,7 +93,7 @@ impl Proposal {
     }
 
     /// Returns those that answer, and still lack some of it.
-    pub fn unprepared(&self, status: &Status) -> BTreeSet<NodeName> {
+    pub fn unprepared(&self, status: &MeshStatus) -> BTreeSet<NodeName> {
         self.roles()
             .into_keys()
             .filter(|name| {
@@ -105,7 +105,11 @@ impl Proposal {
 
 impl Change {
     /// Gets the person's consent, and prepares the servers.
-    pub async fn prepare(&mut self, shared: &Shared, mesh: &Mesh) -> Result<Prepared, Failed> {
+    pub async fn prepare(
+        &mut self,
+        shared: &Shared,
+        mesh: &Mesh,
+    ) -> Result<Prepared, CommandError> {
         let (own, status, group) =
             (self.options.site.files.lines.read()?, mesh.status().await?, &self.group.clone());
         // A new machine gets its name only when it joins.
@@ -120,9 +124,9 @@ impl Change {
             proposal = self.propose(mesh, &status).await?;
         }
         let Proposal { before, after, preview, .. } = &proposal;
-        let mut blueprint = Blueprint {
-            settings: SettingsView::for_preparation(after),
-            lines: own.clone(),
+        let mut blueprint = GroupBlueprint {
+            settings: SettingsView::for_provisioning(after),
+            snippets: own.clone(),
             groups: Some(
                 status.groups.iter().filter_map(|view| view.name.parse().ok()).collect_set(),
             ),
@@ -130,7 +134,7 @@ impl Change {
                 .removals
                 .iter()
                 .any(|removal| matches!(removal, RemovedItem::TakenDomain(..))),
-            ..Blueprint::default()
+            ..GroupBlueprint::default()
         };
         let source = LineSource { shared, mesh, status: &status, group };
         if let Some(lines) = &own {
@@ -150,7 +154,7 @@ impl Change {
         if !self.approval.consent.prepares() {
             let lacking = proposal.unprepared(&status);
             if self.is_file() && has_work(preview) && !lacking.is_empty() {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "nothing was changed, because these servers are not prepared for this file: {}. Run there: baton server prepare --file FILE",
                     listed(&lacking)
                 )));
@@ -158,20 +162,21 @@ impl Change {
             preparation::prepare(
                 shared,
                 Vec::new(),
-                |_| blueprint.request(group, Role::default()),
+                |_| blueprint.request(group, GroupRole::default()),
                 agreement,
             )
             .await?;
             return Ok(Prepared { proposal, lines: own });
         }
         let mut roles = self.concerned(&proposal, &status);
-        if own.is_none() && roles.values().any(|role| !blueprint.line_parts(*role).is_empty()) {
-            let new = Role {
+        if own.is_none() && roles.values().any(|role| !blueprint.snippet_targets(*role).is_empty())
+        {
+            let new = GroupRole {
                 serves: !after.servers.is_subset(&before.servers),
                 has_domains: !after.balancers.is_subset(&before.balancers),
                 builds: false,
             };
-            blueprint.lines = match blueprint.line_parts(new) {
+            blueprint.snippets = match blueprint.snippet_targets(new) {
                 parts if status.group(group).is_some() && !parts.is_empty() => {
                     source.for_newcomers(&parts, &agreement).await?
                 }
@@ -183,7 +188,7 @@ impl Change {
             || self.options.kind.is_some()
             || self.options.outer.are_given()
             || self.options.site.are_given()
-            || blueprint.lines.is_some();
+            || blueprint.snippets.is_some();
         roles.retain(|name, _| is_renewed || !preview.prepared.contains(name));
         blueprint.certificate = self.options.site.bundle()?;
         if after.own_certificate
@@ -219,11 +224,15 @@ impl Change {
                 .unwrap_or_default();
             blueprint.request(
                 group,
-                Role { builds: builder.is_some_and(|builder| builder.name == server.name), ..role },
+                GroupRole {
+                    builds: builder.is_some_and(|builder| builder.name == server.name),
+                    ..role
+                },
             )
         };
         if let Some(newcomer) = newcomer {
-            let of_builder = [blueprint.request(group, Role { builds: true, ..Role::default() })];
+            let of_builder =
+                [blueprint.request(group, GroupRole { builds: true, ..GroupRole::default() })];
             let members =
                 servers.iter().map(|server| (server.clone(), request(server, None))).collect();
             agreement.ask_first(members, (&newcomer, &of_builder), None).await?;
@@ -252,8 +261,8 @@ impl Change {
     fn check_project(
         &self,
         Proposal { before, after, .. }: &Proposal,
-        status: &Status,
-    ) -> Result<(), Failed> {
+        status: &MeshStatus,
+    ) -> Result<(), CommandError> {
         let site = |it: &GroupDocument| (it.domains.clone(), it.port, it.kind);
         let is_meant = matches!(self.source, Source::Create) && site(before) != site(after);
         let (Some(service), group) = (relay::project_service().filter(|_| is_meant), &self.group)
@@ -261,7 +270,7 @@ impl Change {
             return Ok(());
         };
         other_service(&status.groups, group, &service).map_or(Ok(()), |other| {
-            Err(Failed::refused(format!(
+            Err(CommandError::refused(format!(
                 "{group} runs {other}, and this project is {service}. {OWN_GROUP}. To change {group}: baton group set {group}"
             )))
         })
@@ -270,7 +279,7 @@ impl Change {
     /// Returns whether the command names the first balancers of a group, and no site could lead from there to the group.
     ///
     /// A later balancer gets no site unasked, because the site of a person on the earlier ones may close paths.
-    fn lacks_site(&self, Proposal { after, preview, .. }: &Proposal, status: &Status) -> bool {
+    fn lacks_site(&self, Proposal { after, preview, .. }: &Proposal, status: &MeshStatus) -> bool {
         let is_first = status.group(&self.group).is_none_or(|view| {
             view.watchers.is_empty() && view.front.off.is_empty() && view.front.lost.is_empty()
         });
@@ -286,7 +295,7 @@ impl Change {
     }
 
     /// Returns the servers whose preparation the command is about, each with those of its roles.
-    fn concerned(&self, proposal: &Proposal, status: &Status) -> BTreeMap<NodeName, Role> {
+    fn concerned(&self, proposal: &Proposal, status: &MeshStatus) -> BTreeMap<NodeName, GroupRole> {
         let (options, Proposal { before, after, preview, .. }) = (&self.options, proposal);
         let (mut roles, has_lines) = (proposal.roles(), options.site.files.lines.is_given());
         let has_nginx = !after.behind.is_empty() || after.kind.is_some_and(GroupKind::is_site);
@@ -330,14 +339,14 @@ impl Change {
         &self,
         shared: &Shared,
         mesh: &Mesh,
-        roles: &BTreeMap<NodeName, Role>,
-    ) -> Result<Vec<Server>, Failed> {
+        roles: &BTreeMap<NodeName, GroupRole>,
+    ) -> Result<Vec<Server>, CommandError> {
         let members = Vec::from_iter(
             roles.iter().filter(|(_, role)| role.serves).map(|(name, _)| name.clone()),
         );
         let mut servers = preparation::members(shared, mesh, &self.group, &members).await?;
         for name in roles.keys().filter(|name| !members.contains(name)).map(NodeName::to_string) {
-            let access = preparation::enter(shared, &name).await.map_err(|failed| Failed {
+            let access = preparation::enter(shared, &name).await.map_err(|failed| CommandError {
                 message: format!(
                     "{}\nIf it is dead: baton server off {name}. Without ssh, run baton server prepare -g {} --domain … on each balancer, and add --prepared here",
                     failed.message, self.group
@@ -355,7 +364,7 @@ impl Change {
         shared: &Shared,
         mesh: &Mesh,
         prepared: Prepared,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), CommandError> {
         let proposal = &prepared.proposal;
         let (group, Proposal { before, after, preview, .. }) = (&self.group, proposal);
         let former = proposal.former();
@@ -383,9 +392,11 @@ impl Change {
             .await?
             .into_iter()
             .map(|server| Server { reloads: false, ..server });
-        let request =
-            Blueprint { settings: SettingsView::for_preparation(after), ..Blueprint::default() }
-                .request(group, Role { serves: true, ..Role::default() });
+        let request = GroupBlueprint {
+            settings: SettingsView::for_provisioning(after),
+            ..GroupBlueprint::default()
+        }
+        .request(group, GroupRole { serves: true, ..GroupRole::default() });
         preparation::prepare(
             shared,
             servers.collect(),

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::SettingsRequest;
 use baton_api::view::GroupView;
-use baton_api::wall_clock::since_1970;
+use baton_api::wall_clock::unix_time;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, ServiceName};
 use baton_base::time::UnixTime;
@@ -144,7 +144,7 @@ impl SetArguments {
     }
 }
 
-pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: SetArguments) -> CommandResult {
     let (mesh, named) =
         (Mesh::of(shared)?, GroupOption { group: arguments.group.or(arguments.named) });
     let group = match &mesh {
@@ -163,7 +163,7 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
             .as_deref()
             .map(percentages)
             .transpose()
-            .map_err(|why| Failed::refused(format!("--stages: {why}")))?,
+            .map_err(|why| CommandError::refused(format!("--stages: {why}")))?,
         soak: arguments.soak,
         keep: arguments.keep,
         gates: arguments.gates.map(chosen),
@@ -221,10 +221,10 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
 fn warn_of_past(shared: &Shared, change: &PolicyChange) {
     // No zone is more than a day from UTC.
     let (zone, yesterday) =
-        (TimeZone::default(), UnixTime(since_1970().as_secs().saturating_sub(24 * 60 * 60)));
+        (TimeZone::default(), UnixTime(unix_time().as_secs().saturating_sub(24 * 60 * 60)));
     for window in change.freeze.iter().flatten().filter(|it| it.is_over(&zone, yesterday)) {
         shared
-            .caller()
+            .context()
             .console
             .warn(&format!("warning: the freeze window {window} is in the past"));
     }
@@ -234,7 +234,7 @@ async fn tell_layout(
     shared: &Shared,
     Change { group, options, .. }: &Change,
     Proposal { before, after, preview, .. }: &Proposal,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     if !options.persist.is_empty() || before.persist != after.persist {
         let view = view_of(shared, group).await?;
         let start = if view.version.is_some() { "restart" } else { "deploy" };
@@ -259,7 +259,7 @@ async fn tell_policy(
     group: &GroupName,
     policy: &PolicyChange,
     served: Option<usize>,
-) -> Outcome {
+) -> CommandResult {
     let began = Instant::now();
     // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
     let is_known = |view: &GroupView| {
@@ -300,9 +300,9 @@ fn chosen(gates: Vec<GateName>) -> Vec<GateName> {
 }
 
 /// Parses the freeze windows that a person has named. The word `none` stands for no window.
-fn windows(texts: &[String]) -> Result<Vec<FreezeWindow>, Failed> {
+fn windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
     let parse = |text: &String| {
-        text.parse().map_err(|why| Failed::refused(format!("--freeze \"{text}\": {why}")))
+        text.parse().map_err(|why| CommandError::refused(format!("--freeze \"{text}\": {why}")))
     };
     texts.iter().filter(|text| !text.trim().eq_ignore_ascii_case("none")).map(parse).collect()
 }

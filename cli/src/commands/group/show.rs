@@ -1,7 +1,7 @@
 //! `baton group show`: prints the document of a group, with its state as comments.
 
-use baton_api::exit::{Exit, Outcome};
-use baton_api::settings::Effects;
+use baton_api::exit::{CommandResult, Exit};
+use baton_api::settings::SettingsEffects;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::document::GroupDocument;
@@ -17,18 +17,18 @@ use crate::views::groups::{certificate_lines, effects_lines, groups_table, setti
 struct Shown {
     #[serde(flatten)]
     view: GroupView,
-    effects: Effects,
+    effects: SettingsEffects,
     document: GroupDocument,
 }
 
-pub async fn run(shared: &Shared, group: Option<GroupName>) -> Outcome {
+pub async fn run(shared: &Shared, group: Option<GroupName>) -> CommandResult {
     let client = shared.client();
     let group = GroupOption { group }.resolve(&client).await?;
     let (view, effects) =
         (view_of(shared, &group).await?, client.effects(&group).await.unwrap_or_default());
     let document = client.document(&group).await?.document;
     show(shared.output, &Shown { view, effects, document }, |Shown { view, effects, document }| {
-        let paths = persist::to_back_up(&shared.data_dir, &group);
+        let paths = persist::backup_paths(&shared.data_dir, &group);
         let data = paths
             .iter()
             .map(|path| format!("\nusers' data on this server, for backups: {}", path.display()));

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::SuspensionRequest;
-use baton_api::view::Lag;
+use baton_api::view::MaintenanceLag;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::suspension::SuspensionKind;
 use serde_json::json;
@@ -50,13 +50,16 @@ pub async fn run(
     shared: &Shared,
     kind: SuspensionKind,
     Arguments { group, reason, end }: Arguments,
-) -> Outcome {
+) -> CommandResult {
     let (group, name) = (group.option().resolve(&shared.client()).await?, kind.name());
     let earlier = view_of(shared, &group).await?.suspensions.remove(&kind);
     let changed = earlier.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
     // Also without a change, because this server's log may be old.
-    shared.client().suspend(&group, &SuspensionRequest { kind, reason, person: person() }).await?;
-    if let Some(earlier) = earlier.filter(|earlier| earlier.person != person()) {
+    shared
+        .client()
+        .suspend(&group, &SuspensionRequest { kind, reason, person: user_name() })
+        .await?;
+    if let Some(earlier) = earlier.filter(|earlier| earlier.person != user_name()) {
         tell_line(&format!(
             "warning: this was the {name} of {}: {}",
             earlier.person, earlier.reason
@@ -84,12 +87,12 @@ pub async fn run(
 }
 
 /// Waits until each server and each balancer has followed.
-async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result<(), Failed> {
+async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result<(), CommandError> {
     let (began, mut told) = (Instant::now(), BTreeSet::new());
     loop {
         let view = view_of(shared, group).await.ok().filter(|view| view.serving.is_some());
         if view.as_ref().is_some_and(|view| view.maintenance().is_some() == ends) {
-            return Err(Failed {
+            return Err(CommandError {
                 exit: Exit::Conflict,
                 message: format!(
                     "someone has changed the maintenance of {group} meanwhile: baton audit"
@@ -97,22 +100,22 @@ async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result
             });
         }
         let lags = view.map_or_else(
-            || [(Lag::Silent, vec!["the leader".to_owned()])].into(),
+            || [(MaintenanceLag::Silent, vec!["the leader".to_owned()])].into(),
             |view| view.lags,
         );
         let words =
-            Vec::from_iter(lags.iter().map(|(lag, servers)| lag.in_words(group.as_str(), servers)));
-        let is_in_vain = |lag: &Lag| {
-            lag.is_lasting()
+            Vec::from_iter(lags.iter().map(|(lag, servers)| lag.describe(group.as_str(), servers)));
+        let is_in_vain = |lag: &MaintenanceLag| {
+            lag.is_permanent()
                 || began.elapsed()
-                    > if *lag == Lag::Silent { ANSWERS_WITHIN } else { FOLLOWED_WITHIN }
+                    > if *lag == MaintenanceLag::Silent { ANSWERS_WITHIN } else { FOLLOWED_WITHIN }
         };
         if lags.is_empty() {
             return Ok(());
         }
         if lags.keys().all(is_in_vain) {
             let state = if ends { "is no longer" } else { "is" };
-            return Err(Failed {
+            return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
                     "{group} {state} in maintenance, but:\n{}\nTo check again, repeat this command",

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
+use baton_api::context::user_name;
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::{Exit, Failed};
-use baton_api::request::OrderRequest;
+use baton_api::exit::{CommandError, Exit};
+use baton_api::request::RolloutCommandRequest;
 use baton_api::view::RolloutState;
 use baton_base::id::{GroupName, NodeName};
-use baton_deploy::plan::planned;
+use baton_deploy::plan::fetch;
 use baton_deploy::wait::wait_silently;
 use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::document::preview::ChangePreview;
@@ -36,7 +36,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 pub async fn take(
     shared: &Shared,
     Proposal { before, after, preview, .. }: &Proposal,
-) -> Result<Vec<String>, Failed> {
+) -> Result<Vec<String>, CommandError> {
     let (group, mut lines) = (&after.name, Vec::new());
     let has_moved = (before.port.is_some() && before.port != after.port)
         || (before.second_port.is_some() && before.second_port != after.second_port);
@@ -73,7 +73,7 @@ pub async fn take(
             false => format!("{server} is drained, and leaves {group}"),
         });
         let started =
-            baton_deploy::restart(&shared.caller(), group, (!is_whole).then_some(server)).await;
+            baton_deploy::restart(&shared.context(), group, (!is_whole).then_some(server)).await;
         follow(
             shared,
             group,
@@ -119,8 +119,8 @@ async fn await_reloads(shared: &Shared, servers: &BTreeSet<NodeName>) {
     }
 }
 
-fn unfinished(group: &GroupName, why: &str) -> Failed {
-    Failed {
+fn unfinished(group: &GroupName, why: &str) -> CommandError {
+    CommandError {
         exit: Exit::Paused,
         message: format!(
             "{group} has the new settings, and not all its servers have followed: {why}\nThen repeat this command, or set the old value again"
@@ -129,7 +129,7 @@ fn unfinished(group: &GroupName, why: &str) -> Failed {
 }
 
 /// Returns what the present document still asks of the servers.
-async fn work_left(shared: &Shared, group: &GroupName) -> Result<ChangePreview, Failed> {
+async fn work_left(shared: &Shared, group: &GroupName) -> Result<ChangePreview, CommandError> {
     let DocumentView { document, generation, .. } = shared.client().document(group).await?;
     shared.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
 }
@@ -139,14 +139,14 @@ async fn adjusted(
     shared: &Shared,
     group: &GroupName,
     silent: &BTreeSet<NodeName>,
-) -> Result<ChangePreview, Failed> {
+) -> Result<ChangePreview, CommandError> {
     let (began, mut is_told) = (Instant::now(), false);
     loop {
         let is_late = began.elapsed() > ADJUSTED_WITHIN;
         let obstacle = match work_left(shared, group).await {
             Ok(left) if left.adjusts.is_empty() && left.silent.is_subset(silent) => {
                 // The restart itself names a lasting obstacle.
-                let plan = planned(&shared.client(), group, None).await;
+                let plan = fetch(&shared.client(), group, None).await;
                 let is_alone = view_of(shared, group).await.is_ok_and(|view| view.limit.is_none());
                 match plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked) {
                     Some(obstacle) if !is_late && !is_alone => obstacle,
@@ -176,15 +176,18 @@ async fn finish_rollout(
     shared: &Shared,
     group: &GroupName,
     is_corrected: bool,
-) -> Result<(), Failed> {
-    if view_of(shared, group).await?.rollout.is_none_or(|state| state.is_over()) {
+) -> Result<(), CommandError> {
+    if view_of(shared, group).await?.rollout.is_none_or(|state| state.is_finished()) {
         return Ok(());
     }
     let rollout = shared.client().rollout(group, &Default::default()).await?;
     if is_corrected && rollout.restart && rollout.phase == RolloutState::Paused {
         shared
             .client()
-            .steer(group, &OrderRequest { order: RolloutOperation::Resume, person: person() })
+            .steer(
+                group,
+                &RolloutCommandRequest { order: RolloutOperation::Resume, person: user_name() },
+            )
             .await?;
     }
     let began = Instant::now();
@@ -199,8 +202,12 @@ async fn finish_rollout(
     follow(shared, group, Some(rollout.id)).await
 }
 
-async fn follow(shared: &Shared, group: &GroupName, rollout: Option<String>) -> Result<(), Failed> {
-    if wait_silently(&shared.caller(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done {
+async fn follow(
+    shared: &Shared,
+    group: &GroupName,
+    rollout: Option<String>,
+) -> Result<(), CommandError> {
+    if wait_silently(&shared.context(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done {
         return Ok(());
     }
     let reason =

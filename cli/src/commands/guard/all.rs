@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{MaintenanceState, MaintenanceView, Status};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
 use serde_json::json;
 use tokio::sync::Mutex;
 
@@ -38,8 +38,8 @@ struct Visit {
     progress: Arc<Mutex<Progress>>,
 }
 
-pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
-    let laptop = shared.laptop.as_ref().ok_or_else(|| Failed::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
+pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
+    let laptop = shared.laptop.as_ref().ok_or_else(|| CommandError::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
     let mesh = Mesh::of(shared)?;
     let status = mesh.status().await?;
     let group = GroupOption { group: arguments.group.clone() }.among(&status.groups)?;
@@ -64,7 +64,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
             if std::io::IsTerminal::is_terminal(&std::io::stdin())
                 && !is_affirmed(&format!("Reboot {name} nevertheless?"))
             {
-                return Err(Failed::refused("no server was rebooted"));
+                return Err(CommandError::refused("no server was rebooted"));
             }
         }
         let server = Remote::open(laptop.login_of(name))?;
@@ -109,7 +109,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
         .take(shared, |name| {
             let visit = visits
                 .remove(name)
-                .ok_or_else(|| Failed::error(format!("{name} has had its turn")));
+                .ok_or_else(|| CommandError::error(format!("{name} has had its turn")));
             async move {
                 let mut visit = visit?;
                 let words =
@@ -130,7 +130,7 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
 
 impl Visit {
     /// Runs the line, and returns whether it has succeeded, with its output apart from the news about the permit.
-    fn guard(&self) -> Result<(bool, String), Failed> {
+    fn guard(&self) -> Result<(bool, String), CommandError> {
         let (ended, back) = (
             self.server.run(&self.line, Input::Nothing)?,
             format!("{} is back in service", self.name),
@@ -142,7 +142,7 @@ impl Visit {
         Ok((ended.succeeded, Vec::from_iter(lines).join("\n")))
     }
 
-    async fn run_command(&self) -> Result<&'static str, Failed> {
+    async fn run_command(&self) -> Result<&'static str, CommandError> {
         match self.guard()? {
             (true, said) => printable(&said).lines().for_each(tell_line),
             (false, message) => {
@@ -150,13 +150,13 @@ impl Visit {
                 if [SUCCEEDED, PARTLY_BACK].iter().any(|words| message.contains(words)) {
                     self.progress.lock().await.note(&self.name, Turn::Done)?;
                 }
-                return Err(Failed { exit: Exit::Paused, message });
+                return Err(CommandError { exit: Exit::Paused, message });
             }
         }
         Ok("is back in service")
     }
 
-    async fn reboot(&mut self) -> Result<&'static str, Failed> {
+    async fn reboot(&mut self) -> Result<&'static str, CommandError> {
         let present = self.server.run(BOOT_ID, Input::Nothing)?.stdout;
         let before = match self.progress.lock().await.servers.get(&self.name) {
             Some(Turn::Begun(boot)) => boot.clone(),
@@ -168,22 +168,24 @@ impl Visit {
         if let Ok((false, message)) = &ordered
             && message.contains(": baton: ")
         {
-            return Err(Failed { exit: Exit::Paused, message: message.clone() });
+            return Err(CommandError { exit: Exit::Paused, message: message.clone() });
         }
         if self.await_return().await? != before {
             return Ok("has rebooted, and is back in service");
         }
         match ordered? {
             (true, said) if said.ends_with(super::NOT_REQUIRED) => Ok("needs no reboot"),
-            (_, said) => Err(Failed::error(format!("{said}\n{} has not rebooted", self.name))),
+            (_, said) => {
+                Err(CommandError::error(format!("{said}\n{} has not rebooted", self.name)))
+            }
         }
     }
 
     /// Waits until the leader knows of no maintenance of the server. Returns the id of its boot.
-    async fn await_return(&mut self) -> Result<String, Failed> {
+    async fn await_return(&mut self) -> Result<String, CommandError> {
         let began = Instant::now();
         loop {
-            let obstacle = match self.server.ask::<Status>("status", Input::Nothing) {
+            let obstacle = match self.server.ask::<MeshStatus>("status", Input::Nothing) {
                 Ok(status) => match status.maintenance.iter().find(|open| open.node == self.name) {
                     Some(open) => open.to_string(),
                     None if status.silent.is_some() => {
@@ -201,7 +203,7 @@ impl Visit {
                 }
             };
             if began.elapsed() > BACK_WITHIN {
-                return Err(Failed {
+                return Err(CommandError {
                     exit: Exit::Paused,
                     message: format!("{} is not back after its reboot: {obstacle}", self.name),
                 });

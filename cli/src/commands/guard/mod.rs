@@ -9,11 +9,11 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, code_of};
+use baton_api::exit::{CommandError, Exit, shell_exit_code};
 use baton_base::id::GroupName;
 use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
-use baton_provision::preparation::apt;
+use baton_provision::provisioning::apt;
 use baton_rollout::cluster::maintenance::WorkState;
 use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
@@ -97,7 +97,7 @@ impl Arguments {
 ///
 /// # Errors
 /// Nothing was done, or the server is not back.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
+pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, CommandError> {
     if arguments.all {
         return all::run(shared, &arguments).await.map(Into::into);
     }
@@ -110,12 +110,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         reboot::confirm(shared, &server).await?;
     }
     if arguments.upgrade {
-        let warning = block_in_place(apt::download_upgrades).map_err(Failed::refused)?;
+        let warning = block_in_place(apt::download_upgrades).map_err(CommandError::refused)?;
         warning.iter().for_each(|warning| tell_line(&format!("warning: {warning}")));
     }
     // Only now, so that Ctrl-C ends the question.
     let mut signals = Signals::catch()?;
-    changes::describe_hidden(&shared.data_dir, arguments.group.as_ref())
+    changes::hidden_change_warnings(&shared.data_dir, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));
     let (work, timeout) = (arguments.work(), arguments.timeout);
@@ -135,7 +135,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             Err(why) => {
                 let reason = "apt has failed".to_owned();
                 report_surely(shared, id, WorkState::Failed { reason }, &server).await?;
-                Err(Failed::error(format!(
+                Err(CommandError::error(format!(
                     "{why}\n{server} stays out of service until: baton return {server}"
                 )))
             }
@@ -150,28 +150,28 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
                 "baton: the command failed ({}); {server} stays out of service until: baton return {server}",
                 reason(status)
             ));
-            Ok(code_of(status))
+            Ok(shell_exit_code(status))
         }
         Err(error) => {
             report_surely(shared, id, WorkState::Returned, &server).await?;
             let program = arguments.command.first().map(|it| it.to_string_lossy());
             let program = program.unwrap_or_default();
-            Err(Failed::refused(format!("cannot run {program}: {error}; {server} returns")))
+            Err(CommandError::refused(format!("cannot run {program}: {error}; {server} returns")))
         }
     }
 }
 
 /// Returns the name of this server. Refuses a server that is not in the group.
-async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, Failed> {
+async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, CommandError> {
     let status = shared.client().status().await?;
-    let name = status.node.ok_or_else(|| Failed::refused("this server is in no mesh yet"))?;
+    let name = status.node.ok_or_else(|| CommandError::refused("this server is in no mesh yet"))?;
     let nodes = shared.client().nodes().await?;
     let node = nodes.into_iter().find(|node| node.name == name);
     let (role, groups) =
         node.map_or((MemberRole::Member, Vec::new()), |node| (node.role, node.groups));
     match group {
         Some(group) if !groups.contains(&group.to_string()) => {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{name} is not in group {group}. To see its groups: baton server list. To add a running service: baton adopt UNIT -g {group}"
             )));
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_api::exit::Failed;
-use baton_files::access::Access;
+use baton_api::exit::CommandError;
+use baton_files::access::FileAccess;
 use serde::{Deserialize, Serialize};
 
 use crate::laptop::projects;
@@ -29,9 +29,10 @@ pub struct Progress {
 
 impl Progress {
     /// Opens the record of the command that this text stands for. Only its hash is stored, because a command may have a secret.
-    pub fn of(identity: &str) -> Result<Self, Failed> {
-        let file = projects::path()
-            .ok_or_else(|| Failed::refused("baton needs HOME to note which servers are done"))?;
+    pub fn of(identity: &str) -> Result<Self, CommandError> {
+        let file = projects::path().ok_or_else(|| {
+            CommandError::refused("baton needs HOME to note which servers are done")
+        })?;
         let file = file.with_file_name(format!(
             "guard-{:.16}.json",
             blake3::hash(identity.as_bytes()).to_hex()
@@ -49,16 +50,16 @@ impl Progress {
         Ok(progress)
     }
 
-    pub fn note(&mut self, server: &str, turn: Turn) -> Result<(), Failed> {
+    pub fn note(&mut self, server: &str, turn: Turn) -> Result<(), CommandError> {
         self.servers.insert(server.to_owned(), turn);
         let text = serde_json::json!(self.servers).to_string();
-        Access::Private
-            .directory(self.file.with_file_name(""))
+        FileAccess::Private
+            .ensure_directory(self.file.with_file_name(""))
             .and_then(|()| baton_files::file::replace(&self.file, &text))
             .map_err(|error| self.failure(&error))
     }
 
-    pub fn end(&self) -> Result<(), Failed> {
+    pub fn end(&self) -> Result<(), CommandError> {
         if self.file.exists() {
             std::fs::remove_file(&self.file).map_err(|error| self.failure(&error))
         } else {
@@ -66,7 +67,7 @@ impl Progress {
         }
     }
 
-    fn failure(&self, error: &dyn std::error::Error) -> Failed {
-        Failed::error(format!("{}: {error}", self.file.display()))
+    fn failure(&self, error: &dyn std::error::Error) -> CommandError {
+        CommandError::error(format!("{}: {error}", self.file.display()))
     }
 }

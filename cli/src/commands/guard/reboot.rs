@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
 use tokio::process::Command;
@@ -17,7 +17,7 @@ const MARKS: [(&str, &str); 2] =
     [("/run/reboot-required", "/var/lib/dpkg/status"), ("/run/reboot-needed", "/usr/bin/zypper")];
 
 /// Returns whether an update needs a reboot.
-pub async fn is_required() -> Result<bool, Failed> {
+pub async fn is_required() -> Result<bool, CommandError> {
     if MARKS.iter().any(|(mark, _)| Path::new(mark).exists()) {
         return Ok(true);
     }
@@ -36,22 +36,26 @@ pub async fn is_required() -> Result<bool, Failed> {
         ),
         Err(_) => "this system has neither apt, dnf nor zypper".to_owned(),
     };
-    Err(Failed::error(format!("baton cannot tell whether an update needs a reboot: {why}")))
+    Err(CommandError::error(format!("baton cannot tell whether an update needs a reboot: {why}")))
 }
 
 /// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
-pub async fn confirm(shared: &Shared, server: &str) -> Result<(), Failed> {
+pub async fn confirm(shared: &Shared, server: &str) -> Result<(), CommandError> {
     let status = shared.client().status().await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
     tell_line(&format!("warning: {outage}"));
     match is_insisted_on(&format!("Reboot {server} nevertheless?")) {
         true => Ok(()),
-        false => Err(Failed::refused(format!("{server} is not rebooted"))),
+        false => Err(CommandError::refused(format!("{server} is not rebooted"))),
     }
 }
 
 /// Orders the reboot. The daemon returns the server after its next boot.
-pub async fn run(shared: &Shared, id: MaintenanceId, server: &str) -> Result<ExitCode, Failed> {
+pub async fn run(
+    shared: &Shared,
+    id: MaintenanceId,
+    server: &str,
+) -> Result<ExitCode, CommandError> {
     let ordered = Command::new("systemctl").arg("reboot").output().await;
     let error = match ordered {
         Ok(answer) if answer.status.success() => {
@@ -62,5 +66,5 @@ pub async fn run(shared: &Shared, id: MaintenanceId, server: &str) -> Result<Exi
         Err(error) => error.to_string(),
     };
     report_surely(shared, id, WorkState::Returned, server).await?;
-    Err(Failed::error(format!("{server} cannot be rebooted: {error}; it returns to service")))
+    Err(CommandError::error(format!("{server} cannot be rebooted: {error}; it returns to service")))
 }

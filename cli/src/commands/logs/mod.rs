@@ -3,15 +3,15 @@
 mod reader;
 mod since;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::output::OutputQuery;
-use baton_api::request::Lines;
+use baton_api::request::LogTailQuery;
 use baton_api::view::NodeView;
 use baton_base::id::GroupName;
-use baton_host::site::Site;
-use baton_service::adopted::changes::config_here;
+use baton_host::site::SiteKind;
+use baton_service::adopted::changes::local_config;
 use baton_service::logs::read_only_hint;
-use baton_service::output::{self, LINES_MAX, USUAL_LINES};
+use baton_service::output::{self, DEFAULT_LINES, LINES_MAX};
 use baton_source::definition;
 use reader::{Form, Reader};
 
@@ -67,7 +67,7 @@ impl Arguments {
 
     fn query(&self) -> OutputQuery {
         let lines =
-            self.lines.unwrap_or(if self.since.is_some() { LINES_MAX } else { USUAL_LINES });
+            self.lines.unwrap_or(if self.since.is_some() { LINES_MAX } else { DEFAULT_LINES });
         OutputQuery {
             lines: Some(lines.min(LINES_MAX)),
             since: self.since,
@@ -97,8 +97,8 @@ impl Arguments {
     }
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    output::check(&arguments.query()).map_err(Failed::refused)?;
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+    output::validate(&arguments.query()).map_err(CommandError::refused)?;
     if let Some(laptop) = &shared.laptop {
         return from_laptop(shared, laptop, &arguments).await;
     }
@@ -111,7 +111,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 server.start(&arguments.script(shared.output), Input::Nothing)?,
             )
             .await
-            .map(Exit::of);
+            .map(Exit::from_status);
         }
         None if arguments.here => client.status().await?.node,
         named => named.clone(),
@@ -119,7 +119,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let group = arguments.group.clone().resolve(&client).await?;
     if arguments.is_plain() && server.is_none() && !relay::is_relayed() && shared.outside.is_none()
     {
-        let lines = client.logs(&group, &Lines { lines: arguments.query().lines }).await?;
+        let lines = client.logs(&group, &LogTailQuery { lines: arguments.query().lines }).await?;
         return Ok(show_plain(shared, &group, &lines, "this server"));
     }
     let mut reader = Reader::new(client, group.clone(), server.clone(), arguments.query());
@@ -138,7 +138,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) -> Outcome {
+async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) -> CommandResult {
     let Some(host) = &arguments.on else { return Relay::typed()?.run(&laptop.enter()?).await };
     if !host.contains('@') {
         let entry = laptop.enter()?;
@@ -152,7 +152,7 @@ async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) ->
     }
     let server = Remote::open(laptop.login_of(host))?;
     let running = server.start(&arguments.script(shared.output), Input::Nothing)?;
-    relay::wait(&server, running).await.map(Exit::of)
+    relay::wait(&server, running).await.map(Exit::from_status)
 }
 
 /// Returns whether a server sends its lines through the mesh. If it is a member and does not, says why.
@@ -182,10 +182,10 @@ fn show_plain(shared: &Shared, group: &GroupName, lines: &[String], place: &str)
 
 /// Says where else to look, or what to do about an error in the `output`.
 fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<String> {
-    let settings = config_here(&shared.data_dir).and_then(|mut it| it.groups.remove(group));
+    let settings = local_config(&shared.data_dir).and_then(|mut it| it.groups.remove(group));
     let hint = read_only_hint(output, group, settings.as_ref());
-    match definition::spec_in_service(&shared.data_dir, group) {
-        _ if settings.is_some_and(|it| it.site == Some(Site::Php)) => hint,
+    match definition::current_spec(&shared.data_dir, group) {
+        _ if settings.is_some_and(|it| it.site == Some(SiteKind::Php)) => hint,
         Some(spec) if spec.is_files && !spec.workers.is_empty() => hint.or(Some(
             "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \
              files, such as /var/log/nginx/error.log or /var/log/apache2/error.log".to_owned(),

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use baton_api::client::Client;
-use baton_api::exit::Failed;
+use baton_api::client::ApiClient;
+use baton_api::exit::CommandError;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::remote_request::RemoteOutputRequest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::log_access::LogAccessPass;
-use baton_service::output::{LINES_MAX, USUAL_LINES, label};
+use baton_service::output::{DEFAULT_LINES, LINES_MAX, label};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -55,7 +55,7 @@ pub struct Reader {
 /// Way to the lines of a group.
 #[derive(Clone)]
 struct Source {
-    client: Client,
+    client: ApiClient,
     group: GroupName,
     /// Pass that the key of a machine outside the mesh has signed for its server.
     pass: Option<LogAccessPass>,
@@ -63,7 +63,7 @@ struct Source {
 
 impl Source {
     /// Reads a page in a task of its own. All calls from outside share one connection, which a call that nobody polls would hold.
-    async fn page(&self, server: &str, query: OutputQuery) -> Result<OutputPage, Failed> {
+    async fn page(&self, server: &str, query: OutputQuery) -> Result<OutputPage, CommandError> {
         let (Self { client, group, pass }, server) = (self.clone(), server.to_owned());
         let read = tokio::spawn(async move {
             match pass {
@@ -75,7 +75,7 @@ impl Source {
                 None => client.output(&group, &server, &query).await,
             }
         });
-        read.await.map_err(Failed::error)?
+        read.await.map_err(CommandError::error)?
     }
 }
 
@@ -88,12 +88,17 @@ struct Server {
 }
 
 impl Reader {
-    pub fn new(client: Client, group: GroupName, only: Option<String>, query: OutputQuery) -> Self {
+    pub fn new(
+        client: ApiClient,
+        group: GroupName,
+        only: Option<String>,
+        query: OutputQuery,
+    ) -> Self {
         let source = Source { client, group, pass: None };
         Self { source, only, query, servers: BTreeMap::new(), helpers: BTreeSet::new() }
     }
 
-    async fn names(&mut self) -> Result<Vec<String>, Failed> {
+    async fn names(&mut self) -> Result<Vec<String>, CommandError> {
         if let Some(only) = &self.only {
             return Ok(vec![only.clone()]);
         }
@@ -125,13 +130,13 @@ impl Reader {
     ///
     /// # Errors
     /// No server of the group has answered.
-    pub async fn last_lines(&mut self) -> Result<Vec<Line>, Failed> {
+    pub async fn last_lines(&mut self) -> Result<Vec<Line>, CommandError> {
         let asked = Vec::from_iter(
             self.names().await?.into_iter().map(|name| self.ask(name, Duration::ZERO)),
         );
         let mut answers: Vec<_> = stream::iter(asked).buffered(SERVERS_AT_ONCE).collect().await;
         if answers.iter().all(|(name, page)| page.is_err() || self.helpers.contains(name)) {
-            let none = Failed::refused(format!(
+            let none = CommandError::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
                 self.source.group
             ));
@@ -164,7 +169,7 @@ impl Reader {
                 .take_until(tokio::time::sleep(SORTED_FOR))
                 .collect()
                 .await;
-            let pause = |page: &Result<OutputPage, Failed>| {
+            let pause = |page: &Result<OutputPage, CommandError>| {
                 if page.as_ref().is_ok_and(|it| it.partial) { Duration::ZERO } else { ASK_EVERY }
             };
             let mut next =
@@ -199,7 +204,7 @@ impl Reader {
         &self,
         name: String,
         pause: Duration,
-    ) -> impl Future<Output = (String, Result<OutputPage, Failed>)> + use<> {
+    ) -> impl Future<Output = (String, Result<OutputPage, CommandError>)> + use<> {
         let (source, query) = (self.source.clone(), self.query.clone());
         let after = self.servers.get(&name).and_then(|it| it.last.clone());
         async move {
@@ -214,7 +219,7 @@ impl Reader {
         }
     }
 
-    fn take(&mut self, answers: Vec<(String, Result<OutputPage, Failed>)>) -> Vec<Line> {
+    fn take(&mut self, answers: Vec<(String, Result<OutputPage, CommandError>)>) -> Vec<Line> {
         let mut lines = Vec::new();
         for (name, page) in answers {
             let server = self.servers.entry(name.clone()).or_default();
@@ -277,8 +282,8 @@ async fn last_pages(
     source: &Source,
     server: &str,
     mut query: OutputQuery,
-) -> Result<OutputPage, Failed> {
-    let wanted = query.lines.unwrap_or(USUAL_LINES) as usize;
+) -> Result<OutputPage, CommandError> {
+    let wanted = query.lines.unwrap_or(DEFAULT_LINES) as usize;
     let mut all = source.page(server, query.clone()).await?;
     while all.partial && all.lines.len() < wanted && query.before.as_ref() != Some(&all.first) {
         (query.before, query.lines) =

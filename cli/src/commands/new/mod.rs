@@ -4,10 +4,10 @@ mod surroundings;
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{CommandResult, Exit};
 use baton_base::id::ServiceName;
-use baton_source::project::setup::DOMAIN;
-use baton_source::project::{self, Wanted};
+use baton_source::project::setup::DOMAIN_PLACEHOLDER;
+use baton_source::project::{self, DockerfileChoice};
 
 use crate::options::shared::Shared;
 use crate::terminal::output::done;
@@ -44,11 +44,11 @@ pub struct Arguments {
 pub async fn run(
     shared: &Shared,
     Arguments { directory, service, dockerfile, framework, dry_run }: Arguments,
-) -> Outcome {
+) -> CommandResult {
     let wanted = match dockerfile.as_deref().map(str::trim) {
-        None => Wanted::Best,
-        Some(word) if word.eq_ignore_ascii_case("none") => Wanted::Plain,
-        Some(path) => Wanted::Named(path),
+        None => DockerfileChoice::Best,
+        Some(word) if word.eq_ignore_ascii_case("none") => DockerfileChoice::Plain,
+        Some(path) => DockerfileChoice::Named(path),
     };
     let mut proposal = project::propose(&directory, framework.as_deref(), wanted)?;
     let around = Surroundings::of(shared, &directory).await;
@@ -56,8 +56,8 @@ pub async fn run(
         service.map_or_else(|| around.service(&proposal.service), |it| it.to_string());
     let path = (!dry_run).then(|| project::write(&directory, &proposal)).transpose()?;
     let (found, text, setup) =
-        (proposal.found(), proposal.text(), proposal.setup(&directory, &around.mesh));
-    let findings = proposal.findings(&setup);
+        (proposal.description(), proposal.to_toml(), proposal.setup(&directory, &around.mesh));
+    let findings = proposal.notes(&setup);
 
     let mut lines = vec![match &path {
         Some(path) => format!("found {found}; wrote {}", path.display()),
@@ -72,9 +72,9 @@ pub async fn run(
         );
         lines.extend(indented(&setup.node_toml));
     }
-    lines.push(match setup.commands.iter().any(|command| command.ends_with(DOMAIN)) {
+    lines.push(match setup.commands.iter().any(|command| command.ends_with(DOMAIN_PLACEHOLDER)) {
         true => {
-            format!("Next, in the project's directory. Replace {DOMAIN}, or leave out that option:")
+            format!("Next, in the project's directory. Replace {DOMAIN_PLACEHOLDER}, or leave out that option:")
         }
         false => "Next, in the project's directory:".to_owned(),
     });
@@ -83,7 +83,7 @@ pub async fn run(
     lines.extend(dry_run.then(|| format!("\n{text}")));
 
     let json = serde_json::json!({
-        "found": found, "path": path, "text": text, "probe": proposal.probe(), "dockerfile": proposal.dockerfile(),
+        "found": found, "path": path, "text": text, "probe": proposal.probe_summary(), "dockerfile": proposal.dockerfile(),
         "findings": findings, "guesses": proposal.assumptions(), "unknown": proposal.unknown(), "warnings": proposal.warnings(),
         "unused": proposal.unused, "variables": proposal.variables,
         "node_toml": setup.node_toml, "connect": around.connect, "commands": setup.commands, "deploy": setup.deploy,

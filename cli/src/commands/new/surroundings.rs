@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_source::definition::service_of;
 use baton_source::project::setup::{self, free_name};
@@ -18,7 +18,7 @@ const REPEAT: &str = "Then baton new --dry-run prints these lines with your serv
 #[derive(Default)]
 pub struct Surroundings {
     /// Facts about the mesh. It has no servers if none is known, or none answers.
-    pub mesh: setup::Mesh,
+    pub mesh: setup::MeshOverview,
     /// Command by which the project's directory learns of the mesh, if it does not know it yet.
     pub connect: Option<String>,
     /// Sentence about a mesh that is not certain.
@@ -54,7 +54,7 @@ impl Surroundings {
             .map_or_else(|| free_name(wanted, is_taken), |own| own.to_string())
     }
 
-    async fn look(&mut self, shared: &Shared) -> Result<(), Failed> {
+    async fn look(&mut self, shared: &Shared) -> Result<(), CommandError> {
         let laptop = self.laptop(shared)?;
         if laptop.is_none() && !shared.socket_path().exists() {
             self.remark = Some(format!(
@@ -76,13 +76,13 @@ impl Surroundings {
             None if status.node.as_deref() == Some(name) => "sudo".to_owned(),
             None => format!("ssh -t {name} sudo"),
         };
-        self.mesh = setup::Mesh {
-            as_root: nodes
+        self.mesh = setup::MeshOverview {
+            root_prefixes: nodes
                 .iter()
                 .map(|node| (node.name.clone(), as_root(&node.name)))
                 .collect_map(),
             // An older baton does not know the question. The ports of the groups then have to do.
-            listening: mesh.take(Step::ListeningPorts).await.unwrap_or_default(),
+            listening_ports: mesh.take(Step::ListeningPorts).await.unwrap_or_default(),
             nodes,
             groups: status.groups,
             options: String::new(),
@@ -91,7 +91,7 @@ impl Surroundings {
     }
 
     /// Returns the servers of the options or of the directory. Without any, those of the only mesh that this machine knows.
-    fn laptop(&mut self, shared: &Shared) -> Result<Option<Laptop>, Failed> {
+    fn laptop(&mut self, shared: &Shared) -> Result<Option<Laptop>, CommandError> {
         let is_named = shared.named_servers().next().is_some();
         if !is_named && shared.names_node() {
             return Ok(None);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::FetchRequest;
-use baton_api::view::Transfer;
-use baton_files::access::{self, Access};
+use baton_api::view::ReleaseTransferView;
+use baton_files::access::{self, FileAccess};
 use baton_files::error::StoreError;
 use baton_host::store::copy_release;
 use serde::Deserialize;
@@ -44,8 +44,8 @@ pub struct Arguments {
 }
 
 /// Fetches the release, and copies it.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let to = std::path::absolute(&arguments.to).map_err(Failed::error)?;
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+    let to = std::path::absolute(&arguments.to).map_err(CommandError::error)?;
     // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
     drop(directory_beside(&to)?);
     if let Some(laptop) = &shared.laptop {
@@ -54,22 +54,22 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let request = FetchRequest { release: arguments.release };
     let (transfer, tree) = fetch(shared, &request, arguments.timeout).await?;
     let (signals, copy) = (Signals::catch()?, directory_beside(&to)?);
-    let release = transfer.release.parse().map_err(Failed::error)?;
+    let release = transfer.release.parse().map_err(CommandError::error)?;
     let (stop, path) = (Arc::new(AtomicBool::new(false)), copy.path().to_owned());
     let stopped = Arc::clone(&stop);
     let copying = spawn_blocking(move || copy_release(release, &tree, &path, &stopped));
     let copied = tokio::select! {
-        copied = copying => copied.map_err(Failed::error)?,
+        copied = copying => copied.map_err(CommandError::error)?,
         never = keep(shared, &request) => match never {},
         never = stop_at_signal(signals, &stop) => match never {},
     };
     copied.map_err(|error| match error {
-        StoreError::Rot { .. } => {
-            Failed::error(format!("{error}. To repair the release: baton release scrub"))
+        StoreError::Corrupted { .. } => {
+            CommandError::error(format!("{error}. To repair the release: baton release scrub"))
         }
-        _ => Failed::error(error),
+        _ => CommandError::error(error),
     })?;
-    let Transfer { release, service, version, .. } = transfer;
+    let ReleaseTransferView { release, service, version, .. } = transfer;
     deliver(shared, copy.path(), &to, Fetched { release, service, version })
 }
 
@@ -82,7 +82,7 @@ struct Fetched {
 }
 
 /// Lets a server fetch and check the release, and copies it from there.
-fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) -> Outcome {
+fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) -> CommandResult {
     let timeout = format!("--timeout={}ms", arguments.timeout.as_millis());
     let get =
         Relay::new(["release", "get", "--to=files", "-ojson", &timeout, "--", &arguments.release])
@@ -95,15 +95,15 @@ fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) 
     let fetched = transfer::download(
         server,
         &script,
-        Access::Private.file(&archive).map_err(Failed::error)?,
+        FileAccess::Private.create_file(&archive).map_err(CommandError::error)?,
     )?;
-    let mut archive = tar::Archive::new(File::open(&archive).map_err(Failed::error)?);
+    let mut archive = tar::Archive::new(File::open(&archive).map_err(CommandError::error)?);
     // Where names have no case, `Readme` would replace `README` without a word.
     archive.set_overwrite(false);
     archive
         .unpack(copy.path())
-        .map_err(|error| Failed::error(format!("{:#}", anyhow::Error::from(error))))?;
-    deliver(shared, copy.path(), to, serde_json::from_value(fetched).map_err(Failed::error)?)
+        .map_err(|error| CommandError::error(format!("{:#}", anyhow::Error::from(error))))?;
+    deliver(shared, copy.path(), to, serde_json::from_value(fetched).map_err(CommandError::error)?)
 }
 
 /// Gives the complete copy its name.
@@ -112,10 +112,10 @@ fn deliver(
     copy: &Path,
     to: &Path,
     Fetched { release, service, version }: Fetched,
-) -> Outcome {
-    let moved = Access::Public.set_on_directory(copy).and_then(|()| std::fs::rename(copy, to));
+) -> CommandResult {
+    let moved = FileAccess::Public.set_on_directory(copy).and_then(|()| std::fs::rename(copy, to));
     moved.map_err(|error| {
-        Failed::error(format!("cannot move the files to {}: {error}", to.display()))
+        CommandError::error(format!("cannot move the files to {}: {error}", to.display()))
     })?;
     let words =
         format!("{service} {} is in {}", version.as_deref().unwrap_or_default(), to.display());
@@ -134,15 +134,17 @@ async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
 }
 
 /// Returns a temporary directory that can take the place of `to`.
-fn directory_beside(to: &Path) -> Result<tempfile::TempDir, Failed> {
+fn directory_beside(to: &Path) -> Result<tempfile::TempDir, CommandError> {
     let is_free = !to.exists() || to.read_dir().is_ok_and(|mut entries| entries.next().is_none());
     let Some(parent) = to.parent().filter(|_| is_free) else {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{} is not an empty directory: name a new one",
             to.display()
         )));
     };
-    let made = Access::Public.directory(parent);
+    let made = FileAccess::Public.ensure_directory(parent);
     let made = made.and_then(|()| access::temporary_directory(parent, ".baton-get-"));
-    made.map_err(|error| Failed::error(format!("cannot write to {}: {error}", parent.display())))
+    made.map_err(|error| {
+        CommandError::error(format!("cannot write to {}: {error}", parent.display()))
+    })
 }

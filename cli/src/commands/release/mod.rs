@@ -5,8 +5,8 @@ pub mod scrub;
 pub mod seed;
 pub mod sign;
 
-use baton_api::exit::{Exit, Outcome};
-use baton_api::view::{ReleaseView, bytes};
+use baton_api::exit::{CommandResult, Exit};
+use baton_api::view::{ReleaseView, format_bytes};
 
 use crate::options::shared::Shared;
 use crate::terminal::output::{or_dash, short_id, show, table, yes};
@@ -26,7 +26,7 @@ pub enum Command {
     Scrub(scrub::Arguments),
 }
 
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
     match command {
         Command::List => list(shared).await,
         Command::Seed(arguments) => seed::run(shared, arguments).await,
@@ -36,7 +36,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     }
 }
 
-async fn list(shared: &Shared) -> Outcome {
+async fn list(shared: &Shared) -> CommandResult {
     let releases = shared.client().releases().await?;
     show(shared.output, &releases, |releases| {
         let row = |it: &ReleaseView| {
@@ -44,7 +44,7 @@ async fn list(shared: &Shared) -> Outcome {
                 it.service.clone(),
                 it.version.clone(),
                 it.sequence.to_string(),
-                bytes(it.size_bytes),
+                format_bytes(it.size_bytes),
                 it.files.to_string(),
                 held(it),
                 yes(it.registered),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::Transfer;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::ReleaseTransferView;
 
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
@@ -24,12 +24,12 @@ pub struct Arguments {
 }
 
 /// Starts the checks, and waits for them and the repairs.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let mut releases = shared.client().scrub().await?;
     while releases.iter().any(|release| release.staged && release.waits_for_disk) {
         releases = look_again(shared).await?;
     }
-    let is_damaged = |release: &&Transfer| release.damage.is_some() && !release.staged;
+    let is_damaged = |release: &&ReleaseTransferView| release.damage.is_some() && !release.staged;
     let mut view = TransferView::new(shared.output);
     while releases.iter().any(|it| is_damaged(&it)) && view.idle() <= arguments.timeout {
         view.show(&sum(releases.iter().filter(|release| release.damage.is_some())));
@@ -45,17 +45,17 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let message = format!(
         "no server has sent a sound copy of {service} {version}. If you still have its directory: baton release seed DIR --version {version}"
     );
-    Err(Failed { message, exit: Exit::Paused })
+    Err(CommandError { message, exit: Exit::Paused })
 }
 
-async fn look_again(shared: &Shared) -> Result<Vec<Transfer>, Failed> {
+async fn look_again(shared: &Shared) -> Result<Vec<ReleaseTransferView>, CommandError> {
     tokio::time::sleep(LOOK_EVERY).await;
     shared.client().transfers().await
 }
 
 /// Returns several repairs as one transfer.
-fn sum<'a>(repairs: impl Iterator<Item = &'a Transfer>) -> Transfer {
-    let mut all = Transfer::default();
+fn sum<'a>(repairs: impl Iterator<Item = &'a ReleaseTransferView>) -> ReleaseTransferView {
+    let mut all = ReleaseTransferView::default();
     for repair in repairs {
         all.waits_for_disk |= repair.waits_for_disk;
         all.bytes_total += repair.bytes_total;
@@ -68,7 +68,7 @@ fn sum<'a>(repairs: impl Iterator<Item = &'a Transfer>) -> Transfer {
     all
 }
 
-fn row(release: &Transfer) -> Vec<String> {
+fn row(release: &ReleaseTransferView) -> Vec<String> {
     let result = match (&release.damage, release.staged) {
         (None, true) => "sound".to_owned(),
         (None, false) => "still being fetched".to_owned(),

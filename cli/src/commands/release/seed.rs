@@ -1,9 +1,9 @@
 //! `baton release seed`: makes a release, and spreads it.
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::build;
-use baton_deploy::input::Files;
+use baton_deploy::input::FileInput;
 use baton_deploy::seeding;
 use baton_spec::service;
 use clap::builder::ArgPredicate;
@@ -36,36 +36,36 @@ pub struct Arguments {
     image: ImageArguments,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { source, service, version, asset, image, .. } = arguments;
     let Some(source) = source.filter(|_| !arguments.example_config) else {
         print_line(service::EXAMPLE.trim_end());
         return Ok(Exit::Done);
     };
-    let (caller, asset, image) = (shared.caller(), asset.into(), image.into());
+    let (context, asset, image) = (shared.context(), asset.into(), image.into());
     let source = match transfer::uploaded()? {
         Some(source) => source,
         None => {
-            let files = Files::parse(&source, asset, image, false)?;
+            let files = FileInput::parse(&source, asset, image, false)?;
             if let Some(laptop) = &shared.laptop {
                 let (source, server) =
-                    (files.for_upload(&caller, version.as_ref()).await?, laptop.enter()?);
+                    (files.for_upload(&context, version.as_ref()).await?, laptop.enter()?);
                 return transfer::upload(shared, &server, source)?.run(&server).await;
             }
-            let source = files.fetch(&caller, None).await?;
-            source.check(&caller, version.as_ref()).map(|()| source)?
+            let source = files.fetch(&context, None).await?;
+            source.check(&context, version.as_ref()).map(|()| source)?
         }
     };
-    build::refuse(&source)?;
-    let seeded = seeding::seed(&caller, &source, service, version).await?;
-    show(shared.output, &seeded, seeding::in_words);
+    build::reject_if_build_needed(&source)?;
+    let seeded = seeding::seed(&context, &source, service, version).await?;
+    show(shared.output, &seeded, seeding::describe);
     match seeded.obstacle {
         None => Ok(Exit::Done),
         Some(why) => {
             let text = format!(
                 "the release spreads, but is not registered yet: {why}; run the same command again"
             );
-            Err(Failed { message: text, exit: Exit::NoQuorum })
+            Err(CommandError { message: text, exit: Exit::NoQuorum })
         }
     }
 }

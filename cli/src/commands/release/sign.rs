@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::bytes;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::format_bytes;
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::signed::{NewRelease, SignedRelease, signer};
-use baton_source::Source;
+use baton_source::ReleaseSource;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
@@ -58,17 +58,17 @@ struct Signed {
 }
 
 /// Signs a release, and writes it to a file.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { directory, version, service, to, key_file, image } = arguments;
     let signer = signer(key_file.as_deref())?;
     let beside = to.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
     let beside = if beside.as_os_str().is_empty() { Path::new(".") } else { beside };
-    let caller = shared.caller();
-    let source = Source::here(&directory.to_string_lossy())?
-        .with_image(&caller, &image.into(), None)
+    let context = shared.context();
+    let source = ReleaseSource::from_local_path(&directory.to_string_lossy())?
+        .with_image(&context, &image.into(), None)
         .await?;
-    source.check(&caller, Some(&version))?;
-    source.warn_of_macos(&caller);
+    source.check(&context, Some(&version))?;
+    source.warn_of_macos(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside(&directory, beside)?;
     let new = NewRelease { directory, service, version, origin };
@@ -86,7 +86,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         file,
     };
     show(shared.output, &signed, |it| {
-        let size = bytes(it.size_bytes);
+        let size = format_bytes(it.size_bytes);
         let file = it.file.display();
         format!("release {} {} ({} files, {size}) is in {file}", it.service, it.version, it.files)
     });
@@ -94,10 +94,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Refuses to write the release file into the directory: the next release would contain it.
-fn check_outside(source: &Path, target: &Path) -> Result<(), Failed> {
+fn check_outside(source: &Path, target: &Path) -> Result<(), CommandError> {
     let (source, target) = (source.canonicalize(), target.canonicalize());
     match (source, target) {
-        (Ok(source), Ok(target)) if target.starts_with(&source) => Err(Failed::refused(
+        (Ok(source), Ok(target)) if target.starts_with(&source) => Err(CommandError::refused(
             "the release file cannot be written into the directory that is released; name another place, for example \
              --to ../shop.release",
         )),

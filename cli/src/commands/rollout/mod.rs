@@ -4,13 +4,14 @@ pub mod rollback;
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::{OverrideRequest, Which};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::{OverrideRequest, RolloutQuery};
 use baton_api::view::{
-    GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
+    GateView, InstanceView, PastRolloutView, RolloutNode, RolloutView, TaskView, first_line,
+    format_duration,
 };
-use baton_api::wall_clock::since_1970;
+use baton_api::wall_clock::unix_time;
 use baton_base::id::{GroupName, PermitId};
 use baton_deploy::wait::wait;
 use baton_rollout::cluster::command::RolloutOperation;
@@ -67,47 +68,47 @@ pub enum Command {
 }
 
 /// Shows or controls a rollout.
-pub async fn run(shared: &Shared, command: Command) -> Outcome {
-    let caller = shared.caller();
+pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+    let context = shared.context();
     match command {
         Command::Show { on, wait: true, timeout } => {
-            let group = on.resolve(&caller.client).await?;
+            let group = on.resolve(&context.client).await?;
             // After a push, this is often still the rollout before the one that the person means.
             if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
                 latest(shared, &group).await
             {
-                let ago = span(since_1970().as_secs().saturating_sub(at));
+                let ago = format_duration(unix_time().as_secs().saturating_sub(at));
                 tell_line(&format!(
                     "no rollout is under way; the last one, of {version}, ended {ago} ago"
                 ));
             }
-            wait(&caller, &group, None, timeout).await
+            wait(&context, &group, None, timeout).await
         }
         Command::Show { on, .. } => {
-            let group = on.resolve(&caller.client).await?;
+            let group = on.resolve(&context.client).await?;
             show(shared.output, &latest(shared, &group).await?, in_rows);
             Ok(Exit::Done)
         }
         Command::List(on) => {
-            let group = on.resolve(&caller.client).await?;
+            let group = on.resolve(&context.client).await?;
             show(shared.output, &past(shared, &group).await?, |past| past_in_rows(past, false));
             Ok(Exit::Done)
         }
         Command::Pause(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Pause).await
+            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Pause).await
         }
         Command::Resume(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Resume).await
+            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Resume).await
         }
         Command::Promote(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Promote).await
+            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Promote).await
         }
         Command::Abort(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Abort).await
+            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Abort).await
         }
         Command::Rollback(arguments) => rollback::run(shared, arguments).await,
         Command::Override { permit, fenced, reason } => {
-            let request = OverrideRequest { fenced, reason, person: person() };
+            let request = OverrideRequest { fenced, reason, person: user_name() };
             shared.client().override_permit(&permit, &request).await?;
             let told = json!({"permit": permit.to_string(), "closed": true});
             done(shared.output, told, &format!("permit {permit} is closed"));
@@ -116,22 +117,22 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     }
 }
 
-async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, Failed> {
-    shared.client().rollout(&group, &Which::default()).await
+async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, CommandError> {
+    shared.client().rollout(&group, &RolloutQuery::default()).await
 }
 
 /// Returns the last rollouts of a group, the latest first.
-async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
+async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRolloutView>, CommandError> {
     shared.client().past_rollouts(&group).await
 }
 
-async fn steer(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> Outcome {
+async fn steer(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> CommandResult {
     order(shared, group, wanted).await?;
     confirm(shared, group, wanted).await
 }
 
 /// Says what an order does that the mesh has accepted.
-async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> Outcome {
+async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> CommandResult {
     let effect = match wanted {
         RolloutOperation::Pause => "pauses when the servers that have begun are done".to_owned(),
         RolloutOperation::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
@@ -160,8 +161,12 @@ async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -
     Ok(Exit::Done)
 }
 
-async fn order(shared: &Shared, group: &GroupName, order: RolloutOperation) -> Result<(), Failed> {
-    baton_deploy::orders::steer(&shared.client(), group, order).await.map(drop)
+async fn order(
+    shared: &Shared,
+    group: &GroupName,
+    order: RolloutOperation,
+) -> Result<(), CommandError> {
+    baton_deploy::commands::control_rollout(&shared.client(), group, order).await.map(drop)
 }
 
 fn in_rows(view: &RolloutView) -> String {
@@ -212,7 +217,7 @@ fn in_rows(view: &RolloutView) -> String {
         view.group,
         view.phase,
         stage(view),
-        view.arrivals(),
+        view.describe_arrivals(),
         view.permits,
         or_dash(view.limit.as_ref()),
         reason,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::{Accepted, LimitsRequest};
-use baton_api::view::{PastRollout, RolloutState, RolloutView};
+use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 
@@ -52,14 +52,14 @@ pub struct Arguments {
     timeout: Duration,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let Arguments { group, to, max_unavailable, allow_downtime, no_wait, timeout } = arguments;
     shared.refuse_from_outside(&[
         ("--max-unavailable", max_unavailable.is_some()),
         ("--allow-downtime", allow_downtime),
     ])?;
-    let caller = shared.caller();
-    let group = group.resolve_own(&caller.client).await?;
+    let context = shared.context();
+    let group = group.resolve_own(&context.client).await?;
     let last = latest(shared, &group).await?;
     if last.leader.is_none() {
         tell_line(
@@ -71,8 +71,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         if !has_limits {
             return Ok(());
         }
-        let limits = LimitsRequest { max_unavailable, allow_downtime, person: person() };
-        caller.client.limit_rollback(&group, &limits).await.map(drop).map_err(|it| Failed {
+        let limits = LimitsRequest { max_unavailable, allow_downtime, person: user_name() };
+        context.client.limit_rollback(&group, &limits).await.map(drop).map_err(|it| CommandError {
             message: format!("the rollback keeps its present limits: {}", it.message),
             ..it
         })
@@ -96,7 +96,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             return confirm(shared, &group, RolloutOperation::Rollback).await;
         }
         let under_way = Accepted { rollout: Some(last.id), ..Accepted::default() };
-        return match follow(&caller, shared.output, &group, under_way, no_wait, timeout).await? {
+        return match follow(&context, shared.output, &group, under_way, no_wait, timeout).await? {
             // Here a rollback is the requested result, not a failure.
             Exit::RolledBack if !is_return => Ok(Exit::Done),
             other => Ok(other),
@@ -106,7 +106,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         && last.phase == RolloutState::Aborted
         && view_of(shared, &group).await.is_ok_and(|view| view.has_aborted_change())
     {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "the {} was aborted. To take it back: baton env undo -g {group}. For an earlier release, add --to VERSION",
             last.title()
         )));
@@ -116,8 +116,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         None => before(&last, &past(shared, &group).await?)?,
     };
     warn(shared, &group, Some(&version)).await;
-    let started = baton_deploy::start(
-        &caller,
+    let started = baton_deploy::start_rollout(
+        &context,
         group.clone(),
         version.clone(),
         RolloutDirection::Back,
@@ -126,14 +126,14 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     .await?;
     shared.tell(|| format!("{group} goes back to {version}"));
     set_limits().await?;
-    follow(&caller, shared.output, &group, started, no_wait, timeout).await
+    follow(&context, shared.output, &group, started, no_wait, timeout).await
 }
 
 /// Names the tasks that have run since a version, and the data that a restart discards. Without a plan, the order that follows says what is wrong.
 async fn warn(shared: &Shared, group: &GroupName, version: Option<&str>) {
     let client = shared.client();
     let plan =
-        tokio::time::timeout(PLANNED_WITHIN, baton_deploy::plan::planned(&client, group, version))
+        tokio::time::timeout(PLANNED_WITHIN, baton_deploy::plan::fetch(&client, group, version))
             .await;
     if let Ok(Ok(plan)) = plan {
         plan.tasks_since
@@ -145,7 +145,7 @@ async fn warn(shared: &Shared, group: &GroupName, version: Option<&str>) {
 
 /// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
 /// which the first one has saved the group.
-fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
+fn before(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, CommandError> {
     if let Some(version) = &last.returns_to {
         return Ok(version.clone());
     }
@@ -155,7 +155,7 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
             RolloutState::Aborted => format!("the rollback of {group} to {version} was aborted"),
             _ => format!("{group} has gone back to {version} already"),
         };
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{state}. To choose another version: baton rollback -g {group} --to VERSION"
         )));
     }
@@ -164,7 +164,7 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
     let served =
         past.iter().rev().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
     let earlier = served.take_while(|it| *it != present).last();
-    Err(Failed::refused(match earlier {
+    Err(CommandError::refused(match earlier {
         Some(earlier) => format!(
             "{group} is back on {present} already. To go back further: baton rollback -g {group} --to {earlier}"
         ),

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::needs::NeedsRequest;
-use baton_api::request::ByPerson;
-use baton_api::settings::{DefinitionRequest, Effects};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::AdminRequest;
+use baton_api::requirements::RequirementsRequest;
+use baton_api::settings::{DefinitionRequest, SettingsEffects};
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
-use baton_provision::preparation::{Blueprint, Role};
+use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use serde_json::json;
 
 use crate::laptop::relay::{self, Relay};
@@ -63,7 +63,7 @@ pub struct Arguments {
 pub async fn run(
     shared: &Shared,
     Arguments { hosts, group, like, consent, as_is, separate_files, package, model_port }: Arguments,
-) -> Outcome {
+) -> CommandResult {
     let mesh = Mesh::of(shared)?;
     let status = mesh.status().await?;
     let group = &group.among(&status.groups)?;
@@ -76,7 +76,7 @@ pub async fn run(
     let port =
         like.as_ref().and_then(|it| it.port).or(model_port).filter(|_| settings.port.is_none());
     if !settings.defined && port.is_none() {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "only the node.toml of each server describes {group}, so a new one would not know how to run it. To copy that from a server, \
              add --like SERVER. Or define it first: baton group create {group} --port PORT"
         )));
@@ -98,17 +98,19 @@ pub async fn run(
         .iter()
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
-        .map_err(Failed::refused)?;
+        .map_err(CommandError::refused)?;
     let (role, mut agreement) =
-        (Role { serves: true, ..Role::default() }, consent.given.agreement(None));
-    let mut blueprint = Blueprint { settings: settings.clone(), like, ..Blueprint::default() };
+        (GroupRole { serves: true, ..GroupRole::default() }, consent.given.agreement(None));
+    let mut blueprint =
+        GroupBlueprint { settings: settings.clone(), like, ..GroupBlueprint::default() };
     blueprint.settings.port = settings.port.or(port);
     if consent.prepares() {
         let source = LineSource { shared, mesh: &mesh, status: &status, group };
-        blueprint.lines = source.for_newcomers(&blueprint.line_parts(role), &agreement).await?;
+        blueprint.snippets =
+            source.for_newcomers(&blueprint.snippet_targets(role), &agreement).await?;
     }
     let request = blueprint.request(group, role);
-    let prepares = consent.prepares() && request.asks_for_anything();
+    let prepares = consent.prepares() && request.needs_provisioning();
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?
     } else {
@@ -149,13 +151,13 @@ pub async fn run(
         servers: servers.clone(),
         port,
         separate_files: separate_files.then_some(true),
-        person: person(),
+        person: user_name(),
         ..Default::default()
     };
     shared.client().define_group(&group, &request).await?;
     await_joined(shared, group, &servers).await?;
     for server in servers.iter().filter(|_| as_is) {
-        shared.client().waive_parity(group, server, &ByPerson { person: person() }).await?;
+        shared.client().waive_parity(group, server, &AdminRequest { person: user_name() }).await?;
     }
     if settings.behind.is_some() {
         crate::provision::balancers::finish(shared, group, &[]).await?;
@@ -170,7 +172,8 @@ pub async fn run(
 /// Says that a further server would not have the files of the group's only one.
 async fn warn_of_local_data(mesh: &Mesh, group: &GroupName, holds_back: bool) {
     // An older daemon has no answer. The end of the command then warns of the separate files.
-    let effects = mesh.take::<Effects>(Step::Effects(group.clone())).await.unwrap_or_default();
+    let effects =
+        mesh.take::<SettingsEffects>(Step::Effects(group.clone())).await.unwrap_or_default();
     if effects.local_data.is_empty() {
         return;
     }
@@ -190,12 +193,12 @@ async fn check_needs(
     shared: &Shared,
     group: &GroupName,
     servers: &[NodeName],
-) -> Result<(), Failed> {
-    let request = NeedsRequest { servers: servers.to_vec(), demands: None };
+) -> Result<(), CommandError> {
+    let request = RequirementsRequest { servers: servers.to_vec(), demands: None };
     let lacking = shared.client().needs(&group, &request).await?;
-    lacking.doubts.iter().for_each(|it| shared.caller().console.warn(&format!("warning: {it}")));
-    lacking.refusal().map_or(Ok(()), |why| {
-        Err(Failed::refused(format!(
+    lacking.doubts.iter().for_each(|it| shared.context().console.warn(&format!("warning: {it}")));
+    lacking.rejection_message().map_or(Ok(()), |why| {
+        Err(CommandError::refused(format!(
             "{why}\nNo server was added to {group}. Then repeat this command"
         )))
     })

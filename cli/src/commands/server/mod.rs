@@ -5,10 +5,10 @@ mod prepare;
 mod replace;
 mod roles;
 
-use baton_api::caller::person;
-use baton_api::client::Client;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
+use baton_api::client::ApiClient;
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::request::{AdminRequest, QuarantineRequest, RightsRequest};
 use baton_api::view::NodeView;
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::certificate::ServerRights;
@@ -94,13 +94,13 @@ pub enum Command {
 }
 
 /// Lists the members, or changes one.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let client = shared.client();
     match arguments.command {
         Some(Command::Show { node }) => {
             let found = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
             let unknown = || {
-                Failed::refused(format!(
+                CommandError::refused(format!(
                     "there is no server {node}; to list them: baton server list"
                 ))
             };
@@ -114,7 +114,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
         Some(Command::Remove { node, keep_token: true }) => {
             let (places, data) = data_on(&client, &node).await;
-            client.dismiss_node(&node, &ByPerson { person: person() }).await?;
+            client.dismiss_node(&node, &AdminRequest { person: user_name() }).await?;
             let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": places});
             done(
                 shared.output,
@@ -157,11 +157,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 && status.silent.is_some_and(|it| !it.contains(&node.to_string()))
                 && client.nodes().await?.iter().any(|it| it.name == node.as_str())
             {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "{node} answers, so baton sees its balancer and its workers. If they do not work: baton doctor"
                 )));
             }
-            client.balancer_off(&node, &ByPerson { person: person() }).await?;
+            client.balancer_off(&node, &AdminRequest { person: user_name() }).await?;
             let words = format!(
                 "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
             );
@@ -173,16 +173,18 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             done(shared.output, json!({"node": node, "off": true}), &words);
         }
         Some(Command::Allow { node, groups, balancers }) => {
-            let rights =
-                ServerRights { groups: token::only(&groups), balancers: token::only(&balancers) };
+            let rights = ServerRights {
+                groups: token::scope_of(&groups),
+                balancers: token::scope_of(&balancers),
+            };
             let text = format!("{node} may also take part in {rights}");
-            let request = RightsRequest { rights, person: person() };
+            let request = RightsRequest { rights, person: user_name() };
             client.extend_rights(&node, &request).await?;
             done(shared.output, json!({"node": node}), &text);
         }
         Some(Command::Quarantine { node, group, end }) => {
             let group = group.resolve(&shared.client()).await?;
-            let request = QuarantineRequest { group: group.clone(), on: !end, person: person() };
+            let request = QuarantineRequest { group: group.clone(), on: !end, person: user_name() };
             client.quarantine(&node, &request).await?;
             let word = if end { "counts again in" } else { "is out of the count of" };
             let told = json!({"node": node, "group": group, "quarantined": !end});
@@ -194,15 +196,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 
 /// Returns the places of a server that hold data of users, and the lines that name them. Nothing here may hold up a removal, which says
 /// itself what is wrong.
-async fn data_on(client: &Client, node: &NodeName) -> (Vec<String>, String) {
+async fn data_on(client: &ApiClient, node: &NodeName) -> (Vec<String>, String) {
     let data = client.server_data(node).await.unwrap_or_default();
     let lines = left_on(node.as_str(), &data).unwrap_or_default();
     (data.places, lines)
 }
 
 /// Removes a server. Returns whether the mesh has no quorum to record that, so that its servers have only cut off the node.
-async fn remove(client: &Client, node: &NodeName) -> Result<bool, Failed> {
-    let request = ByPerson { person: person() };
+async fn remove(client: &ApiClient, node: &NodeName) -> Result<bool, CommandError> {
+    let request = AdminRequest { person: user_name() };
     let accepted = client.remove_node(&node, &request).await?;
     Ok(accepted.waits_for_quorum)
 }

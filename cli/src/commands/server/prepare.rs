@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::SettingsView;
-use baton_balancer::domains::Grant;
+use baton_balancer::domains::SiteGrant;
 use baton_base::id::GroupName;
-use baton_provision::preparation::behind::Outer;
-use baton_provision::preparation::{Blueprint, Role};
+use baton_provision::provisioning::external_balancer::ExternalBalancerSite;
+use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::definition::GroupKind;
 use serde_json::json;
 
@@ -75,9 +75,11 @@ pub async fn run(
         consent,
         undo,
     }: Arguments,
-) -> Outcome {
+) -> CommandResult {
     if !rustix::process::geteuid().is_root() {
-        return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
+        return Err(CommandError::refused(
+            "this changes the server, and needs root: run it with sudo",
+        ));
     }
     let Some(group) = group else {
         let document = crate::options::document::read(&file.unwrap_or_default())?;
@@ -108,7 +110,7 @@ pub async fn run(
             && !consent.yes
             && !is_affirmed(&format!("{doubt}. Delete its sites?"))
         {
-            return Err(Failed::refused(format!("{doubt}. To delete its sites, add --yes")));
+            return Err(CommandError::refused(format!("{doubt}. To delete its sites, add --yes")));
         }
         let kept = removal::undo_here(shared, &group, Default::default()).await?;
         done(
@@ -137,13 +139,15 @@ pub async fn run(
         }
         own => own,
     };
-    let (granted, behind) = Grant::load(&group)
-        .map_err(Failed::error)?
+    let (granted, behind) = SiteGrant::load(&group)
+        .map_err(CommandError::error)?
         .map(|it| (it.domains, it.behind))
         .unwrap_or_default();
     let outer = match outer.are_given() {
         true if site.are_given() => {
-            return Err(Failed::refused("a server has either --domain or --behind for a group"));
+            return Err(CommandError::refused(
+                "a server has either --domain or --behind for a group",
+            ));
         }
         true => Some(outer.applied_to(behind.as_ref())?),
         false => None,
@@ -154,12 +158,17 @@ pub async fn run(
     (known.port, known.kind) = (port.or(known.port), kind.or(known.kind));
     (known.domains, known.behind) =
         (domains.unwrap_or(known.domains), outer.clone().unwrap_or(known.behind));
-    let mut request =
-        Blueprint { settings: known, lines, certificate: site.bundle()?, ..Blueprint::default() }
-            .request(&group, role);
-    request.outer = outer.map(|behind| Outer { behind, groups: None }).or(request.outer);
-    if !request.asks_for_anything() {
-        return Err(Failed::refused(format!(
+    let mut request = GroupBlueprint {
+        settings: known,
+        snippets: lines,
+        certificate: site.bundle()?,
+        ..GroupBlueprint::default()
+    }
+    .request(&group, role);
+    request.outer =
+        outer.map(|behind| ExternalBalancerSite { behind, groups: None }).or(request.outer);
+    if !request.needs_provisioning() {
+        return Err(CommandError::refused(format!(
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         )));
     }
@@ -191,7 +200,10 @@ pub async fn run(
 }
 
 /// Returns the group's definition, and the role of this server. One that has none yet is to run the service.
-async fn from_mesh(shared: &Shared, group: &GroupName) -> Result<(SettingsView, Role), Failed> {
+async fn from_mesh(
+    shared: &Shared,
+    group: &GroupName,
+) -> Result<(SettingsView, GroupRole), CommandError> {
     let (settings, client) = (view_of(shared, group).await?.settings, shared.client());
     let own = client.status().await?.node.unwrap_or_default();
     let is_member = client
@@ -208,5 +220,5 @@ async fn from_mesh(shared: &Shared, group: &GroupName) -> Result<(SettingsView, 
         ));
     }
     let builds = settings.builder == Some(own);
-    Ok((settings, Role { serves, has_domains, builds }))
+    Ok((settings, GroupRole { serves, has_domains, builds }))
 }

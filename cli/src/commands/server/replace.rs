@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::fix::Fix;
 use baton_api::health::LocalSetup;
-use baton_api::view::{Deployers, NodeView, Roles, Status};
+use baton_api::view::{Deployers, MeshStatus, NodeView, ServerRoles};
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::admission::token;
-use baton_provision::preparation::{Blueprint, Request, Role};
+use baton_provision::provisioning::{GroupBlueprint, GroupRole, ProvisionRequest};
 use serde::Serialize;
 use serde_json::json;
 
@@ -58,8 +58,8 @@ impl Arguments {
     }
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let name = without_user(&arguments.node).parse().map_err(Failed::refused)?;
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+    let name = without_user(&arguments.node).parse().map_err(CommandError::refused)?;
     match arguments.names_machine() {
         true => by_ssh(shared, &name, arguments).await?,
         false => by_token(shared, &name).await?,
@@ -71,15 +71,15 @@ async fn by_ssh(
     shared: &Shared,
     name: &NodeName,
     Arguments { node, machine, consent, package }: Arguments,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let (mesh, host) = (Mesh::of(shared)?, machine.unwrap_or(node));
     let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
     let present = nodes.iter().find(|it| it.name == name.as_str());
-    let roles = mesh.take::<Roles>(Step::Roles(name.clone())).await;
+    let roles = mesh.take::<ServerRoles>(Step::Roles(name.clone())).await;
     let roles = roles.map_err(|failed| match present.map(|it| check_dead(&status, it)) {
         Some(Err(alive)) => alive,
         None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) || name.as_str().contains('.') => {
-            Failed::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
+            CommandError::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
         }
         _ => failed,
     })?;
@@ -89,7 +89,7 @@ async fn by_ssh(
     // If the name is that of the new machine, an earlier attempt has got this far.
     let is_repeated = match (present, new.member_id(&mesh).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: baton doctor"
             )));
         }
@@ -118,7 +118,7 @@ async fn by_ssh(
     }
     let added = new.with_keys(roles.key.is_none()).add(shared, &mesh).await?.pop();
     let (successor, access) =
-        added.ok_or_else(|| Failed::error(format!("{host} has not joined the mesh")))?;
+        added.ok_or_else(|| CommandError::error(format!("{host} has not joined the mesh")))?;
     if let (Some(rights), Mesh::There(server)) = (&roles.key, &access) {
         if access.take::<Option<serde_json::Value>>(Step::OwnKey).await?.is_none() {
             replace_key(&mesh, server, rights.clone()).await?;
@@ -172,12 +172,12 @@ async fn request(
     source: LineSource<'_>,
     old: &Succession,
     agreement: &Agreement,
-) -> Result<Option<Request>, Failed> {
+) -> Result<Option<ProvisionRequest>, CommandError> {
     let Some(view) = source.status.group(&old.group).filter(|view| view.settings.defined) else {
         return Ok(None);
     };
     let settings = view.settings.clone();
-    let role = Role {
+    let role = GroupRole {
         serves: old.serves,
         builds: old.builds,
         has_domains: old.balances && settings.has_balancer_site(),
@@ -186,8 +186,8 @@ async fn request(
         *name != old.server.as_str() && role.has_domains && settings.domains.has_own_certificate
     });
     let certificate = certificate_among(source.shared, &old.group, others).await;
-    let mut blueprint = Blueprint { settings, certificate, ..Blueprint::default() };
-    blueprint.lines = source.for_newcomers(&blueprint.line_parts(role), agreement).await?;
+    let mut blueprint = GroupBlueprint { settings, certificate, ..GroupBlueprint::default() };
+    blueprint.snippets = source.for_newcomers(&blueprint.snippet_targets(role), agreement).await?;
     Ok(Some(blueprint.request(&old.group, role)))
 }
 
@@ -206,7 +206,7 @@ async fn lost_setup(
         with_key.get(new.as_str()).or(with_key.first()).map_or(new.as_str(), String::as_str);
     let follows = setup.follows.iter().map(|(group, words)| {
         let fix = Fix::follow(group, words.first().map_or("SOURCE", String::as_str))
-            .with(words.iter().skip(1).cloned());
+            .with_options(words.iter().skip(1).cloned());
         format!(
             "warning: the old {old} has deployed each push to {group}; {}",
             fix.on(deployer).hint("to go on").to_text(relay::reader())
@@ -239,18 +239,18 @@ struct Replaced {
 }
 
 /// Removes a dead server, and prints a token for a machine that a person sets up by hand.
-async fn by_token(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
+async fn by_token(shared: &Shared, name: &NodeName) -> Result<(), CommandError> {
     let client = shared.client();
     let status = client.status().await?;
     let nodes = client.nodes().await?;
     let node = nodes.iter().find(|node| node.name == name.as_str());
-    let node = node.ok_or_else(|| Failed::refused(format!("there is no node {name}")))?;
+    let node = node.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
     check_dead(&status, node)?;
     // Issue the token before the removal, so that a failure here changes nothing.
-    let token = match token::can_issue(&shared.caller()) {
+    let token = match token::can_issue(&shared.context()) {
         true => {
-            let new = token::NewToken::for_one(node.role, &node.rights);
-            Some(token::issue(&shared.caller(), new).await?.to_string())
+            let new = token::JoinTokenOptions::for_one(node.role, &node.rights);
+            Some(token::issue(&shared.context(), new).await?.to_string())
         }
         false => None,
     };
@@ -260,17 +260,17 @@ async fn by_token(shared: &Shared, name: &NodeName) -> Result<(), Failed> {
 }
 
 /// Refuses to replace a server that is alive. In a large mesh, only the leader is connected to every node.
-fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
+fn check_dead(status: &MeshStatus, node: &NodeView) -> Result<(), CommandError> {
     let name = &node.name;
     if node.connected {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{name} is alive and in the mesh; nothing was changed. If it has just died, repeat this in half a minute. If another machine is to be called \
              {name} by mistake, change the `name` in its config"
         )));
     }
     match &status.leader {
         Some(leader) if status.members > FULL_MESH_MAX && status.node.as_ref() != Some(leader) => {
-            Err(Failed::refused(format!(
+            Err(CommandError::refused(format!(
                 "only {leader}, which leads, knows whether {name} is dead: run this there"
             )))
         }

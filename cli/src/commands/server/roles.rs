@@ -1,12 +1,12 @@
 //! `baton server prepare --file`: prepares this server for the roles that a group's document gives it. Ansible, Puppet and Chef run this.
 
 use baton_api::document::{DocumentRequest, DocumentView};
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::settings::SettingsView;
-use baton_balancer::domains::Grant;
+use baton_balancer::domains::SiteGrant;
 use baton_base::id::NodeName;
-use baton_provision::preparation::undo::Staying;
-use baton_provision::preparation::{Blueprint, Request, Role, Shown};
+use baton_provision::provisioning::undo::RemainingRoles;
+use baton_provision::provisioning::{GroupBlueprint, GroupRole, PlanSummary, ProvisionRequest};
 use baton_rollout::cluster::document::GroupDocument;
 use serde_json::json;
 
@@ -30,51 +30,55 @@ pub struct ForDocument {
 }
 
 impl ForDocument {
-    pub async fn run(self, shared: &Shared) -> Outcome {
+    pub async fn run(self, shared: &Shared) -> CommandResult {
         let (Self { document, site, .. }, group) = (&self, &self.document.name);
         site.check_beside(document)?;
         // The same run of Ansible may just have restarted the daemon.
         await_joined(shared, group, &[]).await?;
         let (status, present) = (shared.client().status().await?, roles_here(shared, group).await?);
         let own: NodeName =
-            status.node.as_deref().unwrap_or_default().parse().map_err(Failed::error)?;
-        let role = Role {
+            status.node.as_deref().unwrap_or_default().parse().map_err(CommandError::error)?;
+        let role = GroupRole {
             serves: document.servers.contains(&own) || present.is_some_and(|roles| roles.service),
             has_domains: document.balancers.contains(&own),
             builds: document.builder.as_ref() == Some(&own),
         };
-        let (grant, lines) = (Grant::load(group).map_err(Failed::error)?, site.files.lines.read()?);
+        let (grant, lines) =
+            (SiteGrant::load(group).map_err(CommandError::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
         self.check_change(shared).await?;
         let (agreement, here) =
             (self.consent.agreement(lines.as_ref()), Mesh::Here(shared.clone()));
-        let blueprint = Blueprint {
-            settings: SettingsView::for_preparation(document),
-            lines,
+        let blueprint = GroupBlueprint {
+            settings: SettingsView::for_provisioning(document),
+            snippets: lines,
             certificate: site.bundle()?,
             takes_domains: self.allow_removal
                 && status.group(group).is_some_and(|view| view.version.is_some()),
-            ..Blueprint::default()
+            ..GroupBlueprint::default()
         };
         let has_lines = status.group(group).is_some_and(|view| !view.settings.lines.is_empty());
-        if has_lines && blueprint.lines.is_none() && !blueprint.line_parts(role).is_empty() {
+        if has_lines && blueprint.snippets.is_none() && !blueprint.snippet_targets(role).is_empty()
+        {
             tell_line(&format!(
                 "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: baton doctor"
             ));
         }
-        let wanted = Staying {
+        let wanted = RemainingRoles {
             service: role.serves,
-            front: role.has_domains || (role.serves && !document.behind.is_empty()),
+            frontend: role.has_domains || (role.serves && !document.behind.is_empty()),
             builds: role.builds,
         };
-        let has_site = baton_host::site::include(group, "rules").exists()
+        let has_site = baton_host::site::include_path(group, "rules").exists()
             && baton_host::site::nginx_file(group).exists();
         let is_left_over = present.is_some_and(|roles| {
-            (grant.is_some() && !wanted.front && !roles.front) || (has_site && !wanted.service)
+            (grant.is_some() && !wanted.frontend && !roles.frontend)
+                || (has_site && !wanted.service)
         });
-        let request = Request { keeps_config: self.keep_config, ..blueprint.request(group, role) };
+        let request =
+            ProvisionRequest { keeps_config: self.keep_config, ..blueprint.request(group, role) };
         if self.dry_run {
-            let mut plan: Shown = here.take(Step::Plan(Box::new(request))).await?;
+            let mut plan: PlanSummary = here.take(Step::Plan(Box::new(request))).await?;
             plan.changes.extend(
                 is_left_over.then(|| format!("remove the site that {group} no longer has here")),
             );
@@ -112,7 +116,7 @@ impl ForDocument {
     }
 
     /// Refuses a file before it changes this server, if `group apply` would refuse it afterwards.
-    async fn check_change(&self, shared: &Shared) -> Result<(), Failed> {
+    async fn check_change(&self, shared: &Shared) -> Result<(), CommandError> {
         let (client, mut after) = (shared.client(), self.document.clone());
         let DocumentView { exists, generation, document: before } =
             client.document(&after.name).await?;
@@ -137,7 +141,11 @@ impl ForDocument {
         Ok(())
     }
 
-    fn check_removal(&self, grant: Option<&Grant>, role: Role) -> Result<(), Failed> {
+    fn check_removal(
+        &self,
+        grant: Option<&SiteGrant>,
+        role: GroupRole,
+    ) -> Result<(), CommandError> {
         let Some(grant) =
             grant.filter(|_| self.consent.yes && !self.allow_removal && !self.dry_run)
         else {
@@ -155,7 +163,7 @@ impl ForDocument {
             .filter(|(old, new)| role.serves && old.port != new.port);
         match domain.map(ToString::to_string).or(ports.map(|(old, _)| format!("port {}", old.port)))
         {
-            Some(lost) => Err(Failed::refused(format!(
+            Some(lost) => Err(CommandError::refused(format!(
                 "the file would close {lost} here, and --yes alone takes nothing away. If that is right, add --allow-removal"
             ))),
             None => Ok(()),

@@ -8,10 +8,10 @@ mod views;
 
 use std::time::Duration;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::request::ActionRequest;
-use baton_api::view::{Action, Overview, RolloutView};
+use baton_api::view::{Overview, RolloutAction, RolloutView};
 use baton_rollout::cluster::command::RolloutOperation;
 use console::{Key, style};
 
@@ -45,17 +45,18 @@ const ORDER_KEYS: [(char, RolloutOperation); 5] = [
 pub struct Arguments {}
 
 fn for_reader(mut overview: Overview) -> Overview {
-    overview.status.word_problems(crate::laptop::relay::reader());
+    overview.status.render_problems(crate::laptop::relay::reader());
     overview
 }
 
-pub async fn run(shared: &Shared) -> Outcome {
+pub async fn run(shared: &Shared) -> CommandResult {
     let overview = for_reader(shared.client().overview().await?);
     if shared.output == Format::Json || !Terminal::is_present() {
         show(shared.output, &overview, |it| View::Overview.lines(it, None, 100).join("\n"));
         return Ok(Exit::Done);
     }
-    let (mut signals, mut terminal) = (Signals::catch()?, Terminal::open().map_err(Failed::error)?);
+    let (mut signals, mut terminal) =
+        (Signals::catch()?, Terminal::open().map_err(CommandError::error)?);
     let mut top = Top::new(overview);
     // In a task of its own, so that keys also work while the daemon does not answer.
     let (tell, mut updates) = tokio::sync::mpsc::channel(1);
@@ -66,7 +67,7 @@ pub async fn run(shared: &Shared) -> Outcome {
         }
     });
     loop {
-        terminal.draw(&top.screen(terminal.size())).map_err(Failed::error)?;
+        terminal.draw(&top.screen(terminal.size())).map_err(CommandError::error)?;
         tokio::select! {
             Some(update) = updates.recv() => top.update(update),
             _ = signals.next() => return Ok(Exit::Done),
@@ -93,7 +94,7 @@ struct Top {
 /// Content of the last lines.
 enum Footer {
     Keys,
-    Question { group: String, title: String, action: Action },
+    Question { group: String, title: String, action: RolloutAction },
     Answer(String),
 }
 
@@ -106,7 +107,7 @@ impl Top {
         Self { overview, lost: None, view: View::Overview, group, scroll: 0, footer: Footer::Keys }
     }
 
-    fn update(&mut self, update: Result<Overview, Failed>) {
+    fn update(&mut self, update: Result<Overview, CommandError>) {
         self.lost =
             update.map(|overview| self.overview = overview).err().map(|failed| failed.message);
     }
@@ -206,9 +207,9 @@ impl Top {
 }
 
 /// Gives an order, and returns the answer in words.
-async fn give(shared: &Shared, group: &str, action: Action) -> String {
+async fn give(shared: &Shared, group: &str, action: RolloutAction) -> String {
     let label = action.label();
-    let request = ActionRequest { order: action.order, state: action.state, person: person() };
+    let request = ActionRequest { order: action.order, state: action.state, person: user_name() };
     match shared.client().act(&group, &request).await {
         Ok(_) => format!("{label}: the mesh has accepted your command for {group}."),
         Err(failed) => format!("{label}: {}", failed.message),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use baton_api::view::{
-    GroupView, Level, Overview, RolloutView, ServerView, ServiceState, ServiceView, Status,
-    first_line,
+    GroupView, MeshStatus, MessageLevel, Overview, RolloutView, ServerView, ServiceState,
+    ServiceView, first_line,
 };
 use console::{Color, measure_text_width, style};
 
@@ -46,7 +46,7 @@ impl View {
             _ if overview.status.node.is_none() => {
                 return overview
                     .status
-                    .why_no_member()
+                    .describe_pending_join()
                     .lines()
                     .flat_map(|it| wrap(it, width))
                     .collect();
@@ -91,8 +91,8 @@ fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
 fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<String> {
     let (status, width) = (&overview.status, width.saturating_sub(2));
     let notices =
-        |level| indented(status.notices_of(level).flat_map(|text| wrap(text, width)).collect());
-    let verdict = style(status.verdict()).bold();
+        |level| indented(status.messages_at(level).flat_map(|text| wrap(text, width)).collect());
+    let verdict = style(status.headline()).bold();
     let verdict = match color(status) {
         Some(color) => verdict.fg(color),
         None => verdict,
@@ -102,7 +102,7 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
         status.members,
         or_dash(status.leader.as_ref())
     )];
-    lines.extend(notices(Level::Problem));
+    lines.extend(notices(MessageLevel::Problem));
     for group in &status.groups {
         let serving = group.serving.map_or("?".to_owned(), |count| count.to_string());
         let mark = if chosen == Some(&group.name) { "▶ " } else { "" };
@@ -118,7 +118,7 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
         lines.extend(indented(traffic::lines(group, width)));
         lines.extend(indented(zones(overview, group, width)));
     }
-    for (level, heading) in Level::HEADINGS.into_iter().skip(1) {
+    for (level, heading) in MessageLevel::HEADINGS.into_iter().skip(1) {
         if notices(level).next().is_some() {
             lines.extend(
                 [String::new(), style(heading).bold().to_string()]
@@ -131,10 +131,10 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
 }
 
 /// Returns the color of the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
-fn color(status: &Status) -> Option<Color> {
+fn color(status: &MeshStatus) -> Option<Color> {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
     let colors = [
-        (status.notices_of(Level::Problem).next().is_some(), Color::Red),
+        (status.messages_at(MessageLevel::Problem).next().is_some(), Color::Red),
         (rollouts().any(|it| it.goes_back), Color::Yellow),
         (rollouts().any(|it| it.awaits_approval), Color::Cyan),
         (status.caveats().next().is_none(), Color::Green),
@@ -148,7 +148,8 @@ fn rollout(view: &RolloutView, width: usize) -> Vec<String> {
     let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
     let phase =
         if view.awaits_approval { "approval due".to_owned() } else { view.phase.to_string() };
-    let mut texts = vec![format!("{bar} {}: {phase}, {permits}", view.title()), view.progress()];
+    let mut texts =
+        vec![format!("{bar} {}: {phase}, {permits}", view.title()), view.describe_progress()];
     texts.extend(view.gates.iter().map(|it| first_line(&gate_in_words(it)).to_owned()));
     texts.extend(view.tasks.iter().map(|task| format!("task {}: {}", task.name, task.state)));
     texts.iter().flat_map(|text| wrap(text, width)).collect()
@@ -191,7 +192,7 @@ fn words(service: &ServiceView) -> String {
 /// Returns one character for the state of a service, which also works without its color.
 fn sign(group: &GroupView, service: &ServiceView) -> String {
     let (sign, color) = match service.state {
-        ServiceState::Serving if group.is_ahead(service) => ("▲", Color::Cyan),
+        ServiceState::Serving if group.runs_other_version(service) => ("▲", Color::Cyan),
         ServiceState::Serving => ("■", Color::Green),
         ServiceState::Updating | ServiceState::Starting => ("●", Color::Yellow),
         ServiceState::Maintenance => ("◆", Color::Magenta),
@@ -210,7 +211,7 @@ fn servers(overview: &Overview) -> String {
         vec![
             server.name.clone(),
             or_dash(server.zone.as_ref()),
-            overview.duty(server),
+            overview.describe_role(server),
             or_dash(service.map(|it| &it.group)),
             or_dash(service.and_then(|it| it.version.as_ref())),
             or_dash(service.map(|it| &it.state).or(is_silent.then_some(&ServiceState::Silent))),

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{MaintenanceState, MaintenanceView, Status};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{MaintenanceState, MaintenanceView, MeshStatus};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
 use baton_rollout::cluster::maintenance::WorkState;
@@ -35,14 +35,14 @@ const BACK_WITHIN: Duration = Duration::from_secs(45);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Installs the package, unless its program is installed already.
-pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> Outcome {
+pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> CommandResult {
     let version = &package.version;
     let _turn = await_turn(shared)?;
     let mut signals = Signals::catch()?;
     let status = shared.client().status().await?;
     let server = status
         .node
-        .ok_or_else(|| Failed::refused("this server is in no mesh, and needs no permit: install the new baton like the first one"))?;
+        .ok_or_else(|| CommandError::refused("this server is in no mesh, and needs no permit: install the new baton like the first one"))?;
     let [old, previous] = ["replaced", "previous"].map(|name| kept(shared, system, name));
     let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
     let interrupted = open.next();
@@ -125,14 +125,14 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
     ));
     // The command that has started this one may be too old to say it.
     let level = shared.client().status().await?.level;
-    level.and_then(|level| level.outlook()).inspect(|outlook| tell_line(outlook));
+    level.and_then(|level| level.describe_next_raise()).inspect(|outlook| tell_line(outlook));
     Ok(Exit::Done)
 }
 
 /// Checks what a permit would ensure: the mesh keeps its voters, and no other work is under way.
-fn check_calm(status: &Status) -> Result<(), Failed> {
+fn check_calm(status: &MeshStatus) -> Result<(), CommandError> {
     let moving =
-        status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_over()));
+        status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_finished()));
     let (message, exit) = match (moving, status.maintenance.first()) {
         (Some(group), _) => (format!("{} has a rollout", group.name), Exit::Conflict),
         (_, Some(work)) => (format!("{} is in maintenance", work.node), Exit::Conflict),
@@ -141,14 +141,17 @@ fn check_calm(status: &Status) -> Result<(), Failed> {
         }
         _ => return Ok(()),
     };
-    Err(Failed { message: format!("nothing was installed, because {message}: baton status"), exit })
+    Err(CommandError {
+        message: format!("nothing was installed, because {message}: baton status"),
+        exit,
+    })
 }
 
 /// Waits for an upgrade that still runs, as in another terminal. It would look like an interrupted one, and be installed twice.
-fn await_turn(shared: &Shared) -> Result<File, Failed> {
+fn await_turn(shared: &Shared) -> Result<File, CommandError> {
     let path = shared.data_dir.join("upgrade.lock");
-    let failed = |error| Failed::error(format!("{}: {error}", path.display()));
-    let lock = access::Access::Private.file(&path).map_err(failed)?;
+    let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
+    let lock = access::FileAccess::Private.create_file(&path).map_err(failed)?;
     if lock.try_lock().is_err() {
         tell_line("waits for an upgrade that is under way on this server");
         lock.lock().map_err(failed)?;
@@ -162,21 +165,23 @@ fn keep_old(
     shared: &Shared,
     server: &str,
     (old, previous): (&Path, &Path),
-) -> Result<bool, Failed> {
+) -> Result<bool, CommandError> {
     let has_gone_back = Package::read(previous)
         .is_ok_and(|package| is_installed(shared, &package).unwrap_or(false));
     let kept =
         if has_gone_back { std::fs::remove_file(old) } else { std::fs::rename(old, previous) };
     kept.and_then(|()| File::open(&shared.data_dir)?.sync_all()).map(|()| !has_gone_back).map_err(
-        |error| Failed::error(format!("{server} is upgraded, but {}: {error}", old.display())),
+        |error| {
+            CommandError::error(format!("{server} is upgraded, but {}: {error}", old.display()))
+        },
     )
 }
 
 /// Compares the programs, too, because two builds may have the same version.
-fn is_installed(shared: &Shared, package: &Package) -> Result<bool, Failed> {
+fn is_installed(shared: &Shared, package: &Package) -> Result<bool, CommandError> {
     let system = System::here()?;
     if system.installed.is_none() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "baton was copied to this server, and not installed: run the new binary's `baton install`, or replace the binary by hand \
              and restart the daemon",
         ));
@@ -189,7 +194,7 @@ fn is_installed(shared: &Shared, package: &Package) -> Result<bool, Failed> {
 }
 
 /// Writes the installed baton to a new file in `directory`.
-fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, Failed> {
+fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, CommandError> {
     let written = access::temporary_file(directory, ".baton-").and_then(|file| {
         match system.manager {
             Manager::Dpkg => package::repack(file.path()).map_err(std::io::Error::other)?,
@@ -198,7 +203,10 @@ fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, Fa
         file.as_file().sync_all().map(|()| file)
     });
     written.map_err(|error| {
-        Failed::error(format!("cannot keep the old package in {}: {error}", directory.display()))
+        CommandError::error(format!(
+            "cannot keep the old package in {}: {error}",
+            directory.display()
+        ))
     })
 }
 
@@ -224,7 +232,7 @@ async fn install(shared: &Shared, package: &Package) -> Result<(), String> {
 }
 
 /// Returns whether a leader has answered, and has a report of this node. Older versions tell only the first.
-fn is_heard(status: &Status) -> bool {
+fn is_heard(status: &MeshStatus) -> bool {
     let is_silent = status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
     status.there_twice.is_some() && !is_silent
 }
@@ -235,7 +243,7 @@ async fn go_back(
     (server, id): (&str, Option<MaintenanceId>),
     old: &Path,
     why: &str,
-) -> Outcome {
+) -> CommandResult {
     tell_line(&format!("the upgrade of {server} has failed: {why}"));
     let installed = match Package::read(old) {
         _ if !old.exists() => Ok(()),
@@ -252,11 +260,11 @@ async fn go_back(
             "the old package fails, too: {also}\nThe services keep running. The old package is {}{next}",
             old.display()
         );
-        return Err(Failed { message, exit: Exit::RollbackIncomplete });
+        return Err(CommandError { message, exit: Exit::RollbackIncomplete });
     }
     let _ = std::fs::remove_file(old);
     if let Some(id) = id {
         report_surely(shared, id, WorkState::Returned, server).await?;
     }
-    Err(Failed { message: format!("{server} runs the old version"), exit: Exit::RolledBack })
+    Err(CommandError { message: format!("{server} runs the old version"), exit: Exit::RolledBack })
 }

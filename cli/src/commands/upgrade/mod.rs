@@ -7,9 +7,9 @@ mod here;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use baton_api::caller::person;
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{LevelView, Status};
+use baton_api::context::user_name;
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{LevelView, MeshStatus};
 use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
 use serde_json::json;
@@ -65,10 +65,10 @@ fn login(text: &str) -> Result<(String, String), String> {
     Ok((server.to_owned(), destination(host)?))
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let offer = Offer::of(&arguments.package)?;
     if arguments.here && shared.laptop.is_some() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "from a laptop, name the server: baton upgrade FILE --server SERVER",
         ));
     }
@@ -99,7 +99,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let (count, version) = (servers.len(), packages.first().map_or("", |it| &it.version));
     for (number, ((name, remote), package)) in (1..).zip(servers.iter().zip(&packages)) {
         tell_line(&format!("{name} ({number} of {count})"));
-        upgrade(shared, remote.as_deref(), package).map_err(|failed| Failed {
+        upgrade(shared, remote.as_deref(), package).map_err(|failed| CommandError {
             message: format!(
                 "{name}: {}\nThe upgrade has stopped. To go on, repeat this command",
                 failed.message
@@ -109,7 +109,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     }
     let names: Vec<_> = servers.into_iter().map(|(name, _)| name).collect();
     let level = mesh.status().await?.level;
-    let outlook = level.as_ref().and_then(LevelView::outlook).map(|it| format!("\n{it}"));
+    let outlook =
+        level.as_ref().and_then(LevelView::describe_next_raise).map(|it| format!("\n{it}"));
     let words = format!(
         "done: {count} of {} servers run baton {version}{}",
         status.members,
@@ -122,10 +123,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// Refuses a package whose daemon the mesh would refuse.
 fn check_level(
     shared: &Shared,
-    status: &Status,
+    status: &MeshStatus,
     package: &Package,
     server: Option<&Remote>,
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let needed = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
     if needed == Level::LOWEST {
         return Ok(());
@@ -145,7 +146,7 @@ fn check_level(
     };
     // A program that does not run fails on its first server, with its own error.
     match ended.stdout.trim().parse::<Level>() {
-        Ok(highest) if highest < needed => Err(Failed::refused(format!(
+        Ok(highest) if highest < needed => Err(CommandError::refused(format!(
             "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
         ))),
         _ => Ok(()),
@@ -153,27 +154,31 @@ fn check_level(
 }
 
 /// Checks that the mesh has a leader, and that no rollout is under way.
-fn check_rest(status: &Status) -> Result<(), Failed> {
+fn check_rest(status: &MeshStatus) -> Result<(), CommandError> {
     if status.leader.is_none() {
         let message = "there is no leader, so no server can get a permit: baton doctor".to_owned();
-        return Err(Failed { message, exit: Exit::NoQuorum });
+        return Err(CommandError { message, exit: Exit::NoQuorum });
     }
     let mut groups = status.groups.iter();
-    let Some(group) = groups.find(|group| group.rollout.is_some_and(|it| !it.is_over())) else {
+    let Some(group) = groups.find(|group| group.rollout.is_some_and(|it| !it.is_finished())) else {
         return Ok(());
     };
     let name = &group.name;
     let message = format!(
         "a rollout of {name} is under way. Wait for its end: baton rollout show -g {name} --wait"
     );
-    Err(Failed { message, exit: Exit::Conflict })
+    Err(CommandError { message, exit: Exit::Conflict })
 }
 
 /// Returns the names of the servers. Those that matter least go first, and the leader last, so that one election is enough.
-async fn in_order(mesh: &Mesh, status: &Status, only: &[String]) -> Result<Vec<String>, Failed> {
+async fn in_order(
+    mesh: &Mesh,
+    status: &MeshStatus,
+    only: &[String],
+) -> Result<Vec<String>, CommandError> {
     let mut nodes = mesh.nodes().await?;
     if let Some(name) = only.iter().find(|name| nodes.iter().all(|node| node.name != **name)) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "there is no server {name}; to list them: baton server list"
         )));
     }
@@ -188,10 +193,10 @@ type Reached = (String, Option<Arc<Remote>>);
 /// Logs in to all other servers, so that the upgrade does not begin if it cannot end.
 fn reach(
     shared: &Shared,
-    (mesh, status): (&Mesh, &Status),
+    (mesh, status): (&Mesh, &MeshStatus),
     names: Vec<String>,
     arguments: &Arguments,
-) -> Result<Vec<Reached>, Failed> {
+) -> Result<Vec<Reached>, CommandError> {
     let reach = |name: String| {
         let named = arguments
             .login
@@ -209,7 +214,7 @@ fn reach(
             ),
             (_, None) => Some(Remote::connect(named.unwrap_or(&name)).map(Arc::new)),
         };
-        let remote = remote.transpose().map_err(|failed| Failed {
+        let remote = remote.transpose().map_err(|failed| CommandError {
             message: format!(
                 "{}\nNothing was changed. For another login: --login {name}=USER@HOST. Without ssh, run on each server: baton \
                  upgrade --here FILE",
@@ -224,12 +229,16 @@ fn reach(
 }
 
 /// Upgrades another server, or this one.
-fn upgrade(shared: &Shared, remote: Option<&Remote>, package: &Package) -> Result<(), Failed> {
+fn upgrade(
+    shared: &Shared,
+    remote: Option<&Remote>,
+    package: &Package,
+) -> Result<(), CommandError> {
     let (input, script) = (package.open()?, package.kind.unpack(DATA_DIR, ON_SERVER));
     // The audit log gets the name of the person, which on a laptop is that of the login.
     let script = match shared.laptop {
         Some(_) => script,
-        None => format!("export SUDO_USER={}\n{script}", ssh::quoted(&person())),
+        None => format!("export SUDO_USER={}\n{script}", ssh::quoted(&user_name())),
     };
     let status = match remote {
         Some(remote) => remote.run_aloud(&script, input)?,
@@ -242,5 +251,5 @@ fn upgrade(shared: &Shared, remote: Option<&Remote>, package: &Package) -> Resul
         }
         Some(_) => "the upgrade has failed, for the reason above",
     };
-    Err(Failed { message: message.to_owned(), exit: Exit::of(status) })
+    Err(CommandError { message: message.to_owned(), exit: Exit::from_status(status) })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
@@ -47,7 +47,7 @@ impl Servers {
         mesh: &Mesh,
         hosts: Vec<String>,
         package: Vec<PathBuf>,
-    ) -> Result<Connected, Failed> {
+    ) -> Result<Connected, CommandError> {
         let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
         let new =
             Self::enter(shared, mesh, Self::members(hosts, package)).await?.checked(&taken)?;
@@ -56,9 +56,9 @@ impl Servers {
     }
 
     /// Logs in to machines that are to get into the mesh. Changes nothing.
-    pub async fn enter(shared: &Shared, mesh: &Mesh, new: Self) -> Result<Connected, Failed> {
+    pub async fn enter(shared: &Shared, mesh: &Mesh, new: Self) -> Result<Connected, CommandError> {
         if !mesh.take::<bool>(Step::CanAdmit).await? {
-            return Err(Failed::refused(
+            return Err(CommandError::refused(
                 match mesh {
                     Mesh::There(server) => format!("only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover", server.host),
                     Mesh::Here(_) => "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover".to_owned(),
@@ -94,7 +94,7 @@ impl Servers {
     }
 
     /// Like [`Self::connect`], on a laptop. The logins take turns, because each may ask the person.
-    pub fn open(self) -> Result<Connected, Failed> {
+    pub fn open(self) -> Result<Connected, CommandError> {
         let hosts = self.hosts()?;
         let offer = Arc::new(Offer::of(&self.package)?);
         let (mut servers, mut failures) = (Vec::new(), Vec::new());
@@ -116,12 +116,14 @@ impl Servers {
                 gives_keys: true,
                 is_from_laptop: true,
             }),
-            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+            false => {
+                Err(CommandError::refused(format!("{}\nNothing was changed", failures.join("\n"))))
+            }
         }
     }
 
     /// Finds the package and logs in to each server, before anything is changed.
-    pub async fn connect(self) -> Result<Connected, Failed> {
+    pub async fn connect(self) -> Result<Connected, CommandError> {
         let hosts = self.hosts()?;
         let offer = Arc::new(Offer::of(&self.package)?);
         let (reached, mut failures) = run_all(hosts.into_iter().map(connect).collect()).await;
@@ -156,11 +158,11 @@ impl Servers {
                     .to_owned(),
             );
         }
-        Err(Failed::refused(format!("{}\nNothing was changed", lines.join("\n"))))
+        Err(CommandError::refused(format!("{}\nNothing was changed", lines.join("\n"))))
     }
 
     /// Returns the named servers or those of the inventory, each once.
-    fn hosts(&self) -> Result<Vec<Host>, Failed> {
+    fn hosts(&self) -> Result<Vec<Host>, CommandError> {
         let named = |names: &[String], role| {
             names.iter().map(|name| Host::named(name, role)).collect::<Vec<_>>()
         };
@@ -183,7 +185,7 @@ const IDENTITY: &str =
     "cat /etc/machine-id /proc/sys/kernel/hostname /proc/sys/kernel/random/boot_id";
 
 /// Logs in to a server, unless it is this one.
-async fn connect(host: Host) -> Result<(Host, Option<Remote>), Failed> {
+async fn connect(host: Host) -> Result<(Host, Option<Remote>), CommandError> {
     if tokio::task::block_in_place(|| host.is_here()) {
         return Ok((host, None));
     }
@@ -195,10 +197,10 @@ async fn connect(host: Host) -> Result<(Host, Option<Remote>), Failed> {
 }
 
 /// Checks the role of this server, which founds the mesh.
-fn check_founder(host: &Host) -> Result<(), Failed> {
+fn check_founder(host: &Host) -> Result<(), CommandError> {
     match host.role {
         MemberRole::Member => Ok(()),
-        MemberRole::Witness => Err(Failed::refused(format!(
+        MemberRole::Witness => Err(CommandError::refused(format!(
             "{}: the server that founds the mesh cannot be a witness. Run this command on another server",
             host.login.host
         ))),

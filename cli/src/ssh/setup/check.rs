@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::NodeName;
 
 use super::{Connected, server};
@@ -31,7 +31,7 @@ echo written"#;
 impl Connected {
     /// Refuses servers for which there is no package. Those that share a host name, with each other or with a member in `taken`, are to get
     /// the names that the person has typed.
-    pub fn checked(mut self, taken: &[String]) -> Result<Self, Failed> {
+    pub fn checked(mut self, taken: &[String]) -> Result<Self, CommandError> {
         let (mut failures, mut sharing) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         let mut taken = taken.to_vec();
         if !self.is_from_laptop {
@@ -64,12 +64,14 @@ impl Connected {
         }
         match failures.is_empty() {
             true => Ok(self),
-            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+            false => {
+                Err(CommandError::refused(format!("{}\nNothing was changed", failures.join("\n"))))
+            }
         }
     }
 
     /// Refuses machines that the mesh would not admit, because another member has the name that they are to get.
-    pub async fn check_names_are_free(&self, mesh: &Mesh) -> Result<(), Failed> {
+    pub async fn check_names_are_free(&self, mesh: &Mesh) -> Result<(), CommandError> {
         let mut failures = Vec::new();
         for (host, remote) in &self.servers {
             // This also waits until the name of a server that has left is free.
@@ -105,7 +107,9 @@ impl Connected {
         }
         match failures.is_empty() {
             true => Ok(()),
-            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+            false => {
+                Err(CommandError::refused(format!("{}\nNothing was changed", failures.join("\n"))))
+            }
         }
     }
 }
@@ -120,7 +124,7 @@ fn typed_name(destination: &str) -> Option<NodeName> {
 }
 
 /// Writes the name of a server into its configuration. Returns whether it has taken that name.
-pub(super) fn give_name(server: &Remote, name: &NodeName) -> Result<bool, Failed> {
+pub(super) fn give_name(server: &Remote, name: &NodeName) -> Result<bool, CommandError> {
     let ended = server.run(&format!("name={name}\n{NAME}"), Input::Nothing)?;
     if ended.succeeded { Ok(!ended.stdout.is_empty()) } else { Err(ended.failure(&server.host)) }
 }

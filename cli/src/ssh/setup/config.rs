@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_files::access;
 use baton_host::config::Config;
 use serde_json::Value;
@@ -67,7 +67,7 @@ fn converted(value: &Value) -> toml::Value {
 }
 
 /// Writes the configuration of a server, or of this one, unless it has settings already.
-pub fn write(server: Option<&Remote>, text: &str) -> Result<Written, Failed> {
+pub fn write(server: Option<&Remote>, text: &str) -> Result<Written, CommandError> {
     let ended = match server {
         Some(server) => server.run(WRITE, Input::Text(text))?,
         None => run_here(WRITE, Input::Text(text))?,
@@ -79,7 +79,9 @@ pub fn write(server: Option<&Remote>, text: &str) -> Result<Written, Failed> {
         (false, _) => {
             let (host, why) =
                 (server.map_or("this server", |it| &it.host), last_line(&ended.stderr));
-            Err(Failed::error(format!("{host}: /etc/baton/node.toml cannot be written: {why}")))
+            Err(CommandError::error(format!(
+                "{host}: /etc/baton/node.toml cannot be written: {why}"
+            )))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
 use baton_mesh::trust::certificate::MemberRole;
 
@@ -16,9 +16,13 @@ use crate::ssh::mesh::{Mesh, Step};
 
 impl Connected {
     /// Founds the mesh on the first member, unless one has founded it already, or this directory knows it.
-    pub async fn found_there(&mut self, shared: &Shared, name: &MeshName) -> Result<Mesh, Failed> {
+    pub async fn found_there(
+        &mut self,
+        shared: &Shared,
+        name: &MeshName,
+    ) -> Result<Mesh, CommandError> {
         if let Some(other) = shared.mesh.as_ref().filter(|it| *it != name) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "--mesh names {other}, and this command {name}. Give both the same name"
             )));
         }
@@ -33,7 +37,7 @@ impl Connected {
         let installed = install(shared, &self.offer, &host, &remote)?;
         let present = server::status(&remote)?.and_then(|it| it.mesh);
         if let Some(other) = present.as_ref().filter(|it| *it != name.as_str()) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{}: the server is in mesh {other} already, and not in {name}",
                 remote.host
             )));
@@ -51,7 +55,7 @@ impl Connected {
         }
         let mesh = Mesh::There(Arc::clone(&remote));
         if !mesh.take::<bool>(Step::CanAdmit).await? {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{}: the server has joined {name}. To set up others, also name the server that founded it. To only use the mesh: baton connect {0}",
                 remote.host
             )));
@@ -72,7 +76,7 @@ impl Connected {
         Ok(mesh)
     }
 
-    fn find_founder(&self) -> Result<usize, Failed> {
+    fn find_founder(&self) -> Result<usize, CommandError> {
         let mut first = None;
         for (index, (_, remote)) in
             self.servers.iter().enumerate().filter(|(_, (host, _))| host.role == MemberRole::Member)
@@ -83,13 +87,13 @@ impl Connected {
             first.get_or_insert(index);
         }
         first.ok_or_else(|| {
-            Failed::refused("a witness cannot found the mesh: name a server with --with")
+            CommandError::refused("a witness cannot found the mesh: name a server with --with")
         })
     }
 }
 
 /// Lets later commands in the present directory use these servers.
-pub(super) fn remember(shared: &Shared, servers: &[Joined]) -> Result<(), Failed> {
+pub(super) fn remember(shared: &Shared, servers: &[Joined]) -> Result<(), CommandError> {
     let members = servers.iter().filter(|it| it.host.role == MemberRole::Member);
     let (entries, logins) =
         (members.take(ENTRIES_MAX).map(|it| it.host.login.clone()).collect(), logins(servers)?);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
 use baton_mesh::trust::certificate::MemberRole;
 
@@ -20,19 +20,19 @@ pub struct MeshOfServer {
 
 impl MeshOfServer {
     /// Reads the file of a server, whose daemon need not run. Returns `None` if the server is in no mesh.
-    pub fn of(server: &Remote) -> Result<Option<Self>, Failed> {
+    pub fn of(server: &Remote) -> Result<Option<Self>, CommandError> {
         let lines =
             server.run("grep -sE '^(mesh|name) = ' /var/lib/baton/mesh", Input::Nothing)?.stdout;
         let read = (!lines.is_empty()).then(|| toml::from_str(&lines)).transpose();
         read.map_err(|error| {
-            Failed::error(format!("{}: /var/lib/baton/mesh: {error}", server.host))
+            CommandError::error(format!("{}: /var/lib/baton/mesh: {error}", server.host))
         })
     }
 }
 
 /// Returns the refusal to put another mesh in the place of the known one.
-pub(super) fn refusal(why: &str) -> Failed {
-    Failed::refused(format!(
+pub(super) fn refusal(why: &str) -> CommandError {
+    CommandError::refused(format!(
         "{why}. Nothing was changed. For a further mesh of this project, add --mesh with its name. Or first forget the known one: baton connect --forget"
     ))
 }
@@ -44,7 +44,7 @@ impl Connected {
         &mut self,
         name: &MeshName,
         chosen: Option<&MeshName>,
-    ) -> Result<Option<MeshOfServer>, Failed> {
+    ) -> Result<Option<MeshOfServer>, CommandError> {
         let Some((directory, project)) = projects::find(chosen)? else { return Ok(None) };
         let (mut known, mut leaders, mut silent) = (None, Vec::new(), Vec::new());
         for login in &project.entries {

@@ -16,8 +16,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{GroupView, Status, named};
+use baton_api::exit::{CommandError, CommandResult, Exit};
+use baton_api::view::{GroupView, MeshStatus, list_names};
 use baton_base::id::NodeName;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::{Rights, Scope};
@@ -46,12 +46,13 @@ const NEXT: &str = "next, in your project's directory: baton new. Or, if your se
                     container: --container NAME)";
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
-async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<Failed>)
+async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<CommandError>)
 where
     T: Send + 'static,
-    F: Future<Output = Result<T, Failed>> + Send + 'static,
+    F: Future<Output = Result<T, CommandError>> + Send + 'static,
 {
-    let run = |task| async { tokio::spawn(task).await.unwrap_or_else(|it| Err(Failed::error(it))) };
+    let run =
+        |task| async { tokio::spawn(task).await.unwrap_or_else(|it| Err(CommandError::error(it))) };
     let ended: Vec<_> = stream::iter(tasks).map(run).buffered(SERVERS_AT_ONCE).collect().await;
     let (mut results, mut failures) = (Vec::new(), Vec::new());
     for end in ended {
@@ -95,7 +96,7 @@ impl Connected {
     }
 
     /// Returns the id that the first machine has in the mesh, if it is a member.
-    pub async fn member_id(&self, mesh: &Mesh) -> Result<Option<String>, Failed> {
+    pub async fn member_id(&self, mesh: &Mesh) -> Result<Option<String>, CommandError> {
         match self.servers.first() {
             Some((_, remote)) if server::is_member(mesh, remote).await? => {
                 Ok(server::status(remote)?.map(|it| it.id))
@@ -106,7 +107,7 @@ impl Connected {
     }
 
     /// Writes the configuration that an inventory has for this server. Returns whether the daemon must read it.
-    pub fn configure_here(&self, shared: &Shared) -> Result<bool, Failed> {
+    pub fn configure_here(&self, shared: &Shared) -> Result<bool, CommandError> {
         let mut is_new = false;
         for host in &self.here {
             tell(shared, host, "this server");
@@ -116,7 +117,11 @@ impl Connected {
     }
 
     /// Installs baton on each server and lets it into the mesh.
-    async fn join_all(self, shared: &Shared, mesh: &Mesh) -> Result<(Vec<Joined>, Status), Failed> {
+    async fn join_all(
+        self,
+        shared: &Shared,
+        mesh: &Mesh,
+    ) -> Result<(Vec<Joined>, MeshStatus), CommandError> {
         let Self { offer, servers, founder, gives_keys, .. } = self;
         let set_up = |(host, remote)| {
             set_up((shared.clone(), mesh.clone()), Arc::clone(&offer), host, remote)
@@ -125,7 +130,7 @@ impl Connected {
         if let Some(exit) = failures.first().map(|failed| failed.exit) {
             let lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
             let message = format!("{}\nThen repeat this command", lines.join("\n"));
-            return Err(Failed { message, exit });
+            return Err(CommandError { message, exit });
         }
         // A laptop deploys through the first members, whichever of them answers.
         let deployers = if founder.is_some() { ENTRIES_MAX } else { 0 };
@@ -152,7 +157,11 @@ impl Connected {
     }
 
     /// Lets the servers into the mesh, and returns the name that each has there, with the way to it.
-    pub async fn add(self, shared: &Shared, mesh: &Mesh) -> Result<Vec<(NodeName, Mesh)>, Failed> {
+    pub async fn add(
+        self,
+        shared: &Shared,
+        mesh: &Mesh,
+    ) -> Result<Vec<(NodeName, Mesh)>, CommandError> {
         let has_this_one = !self.here.is_empty();
         let (servers, status) = self.join_all(shared, mesh).await?;
         let logins = logins(&servers)?;
@@ -170,7 +179,7 @@ impl Connected {
         let names = here
             .into_iter()
             .chain(others)
-            .map(|(name, access)| Ok((name.parse().map_err(Failed::error)?, access)))
+            .map(|(name, access)| Ok((name.parse().map_err(CommandError::error)?, access)))
             .collect();
         if let Some(laptop) = &shared.laptop {
             laptop.note(|project| {
@@ -182,22 +191,22 @@ impl Connected {
     }
 
     /// Lets the servers into the mesh, and says what comes next.
-    pub async fn set_up(self, shared: &Shared, mesh: &Mesh) -> Outcome {
+    pub async fn set_up(self, shared: &Shared, mesh: &Mesh) -> CommandResult {
         let (servers, status) = self.join_all(shared, mesh).await?;
         if let Mesh::There(_) = mesh {
             founder::remember(shared, &servers)?;
         }
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
-        let spare = status.to_spare();
+        let spare = status.describe_fault_tolerance();
         let reach = match status.silent.as_deref().unwrap_or_default() {
             [] if status.members == 1 => "the mesh has one server".to_owned(),
             [] => format!("all {} servers reach each other", status.members),
             silent => {
-                format!("no answer from {}; the other servers reach each other", named(silent))
+                format!("no answer from {}; the other servers reach each other", list_names(silent))
             }
         };
-        let Status { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
+        let MeshStatus { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
             Some(group) => next_step(group, &without_group(mesh, &id).await?.join(", ")),
             None => NEXT.to_owned(),
@@ -211,7 +220,7 @@ impl Connected {
 }
 
 /// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
-async fn without_group(mesh: &Mesh, founder: &str) -> Result<Vec<String>, Failed> {
+async fn without_group(mesh: &Mesh, founder: &str) -> Result<Vec<String>, CommandError> {
     let until = Instant::now() + GROUPS_WITHIN;
     loop {
         let mut nodes = mesh.nodes().await?;
@@ -261,12 +270,17 @@ struct Joined {
 }
 
 /// Returns the login of each server, by its name in the mesh.
-fn logins(servers: &[Joined]) -> Result<Vec<(String, Login)>, Failed> {
+fn logins(servers: &[Joined]) -> Result<Vec<(String, Login)>, CommandError> {
     servers.iter().map(|it| Ok((server::name(&it.remote)?, it.host.login.clone()))).collect()
 }
 
 /// Installs baton on a server. Returns whether it was missing.
-fn install(shared: &Shared, offer: &Offer, host: &Host, remote: &Remote) -> Result<bool, Failed> {
+fn install(
+    shared: &Shared,
+    offer: &Offer,
+    host: &Host,
+    remote: &Remote,
+) -> Result<bool, CommandError> {
     let system = System::of(remote)?;
     let package = offer.choose(&remote.host, &system)?;
     let installed = server::install(remote, &system, package)?;
@@ -281,7 +295,7 @@ async fn set_up(
     offer: Arc<Offer>,
     host: Host,
     remote: Arc<Remote>,
-) -> Result<Joined, Failed> {
+) -> Result<Joined, CommandError> {
     let installed = install(&shared, &offer, &host, &remote)?;
     // This refuses a server of another mesh, whose configuration is not to be changed.
     let was_member = server::is_member(&mesh, &remote).await?;
@@ -304,7 +318,7 @@ async fn give_keys(
     mesh: &Mesh,
     servers: &[Joined],
     deployers: usize,
-) -> Result<bool, Failed> {
+) -> Result<bool, CommandError> {
     let mut is_new = false;
     for (number, Joined { host, remote, .. }) in
         servers.iter().filter(|it| it.host.role == MemberRole::Member).enumerate()
@@ -326,7 +340,7 @@ async fn give_keys(
 }
 
 /// Writes the configuration that an inventory has for a server. Returns whether it is new.
-fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bool, Failed> {
+fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bool, CommandError> {
     let written =
         host.config.as_ref().map_or(Ok(Written::Same), |text| config::write(server, text))?;
     if let Some((server, name)) = server.zip(host.name.as_ref())

@@ -5,8 +5,8 @@ use std::io::{self, Cursor, Read as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use baton_api::exit::Failed;
-use baton_provision::preparation::{Request, Shown};
+use baton_api::exit::CommandError;
+use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use serde_json::json;
 
 use super::{Connected, run_all};
@@ -16,7 +16,10 @@ use crate::ssh::{Input, Remote, without_user};
 
 impl Connected {
     /// Returns each machine with the changes that these requests would make there.
-    pub async fn preview(&self, requests: &[Request]) -> Result<Vec<(String, Shown)>, Failed> {
+    pub async fn preview(
+        &self,
+        requests: &[ProvisionRequest],
+    ) -> Result<Vec<(String, PlanSummary)>, CommandError> {
         let plan = |(_, remote): &(_, Arc<Remote>)| {
             let (offer, remote, requests) =
                 (Arc::clone(&self.offer), Arc::clone(remote), requests.to_vec());
@@ -25,7 +28,7 @@ impl Connected {
         let (plans, failures) = run_all(self.servers.iter().map(plan).collect()).await;
         let Some(first) = failures.first() else { return Ok(plans) };
         let lines = Vec::from_iter(failures.iter().map(|failed| failed.message.as_str()));
-        Err(Failed {
+        Err(CommandError {
             message: format!("{}\nNothing was changed", lines.join("\n")),
             exit: first.exit,
         })
@@ -33,9 +36,13 @@ impl Connected {
 }
 
 /// Runs the program of the package from a temporary directory.
-fn plan(offer: &Offer, remote: &Remote, mut requests: Vec<Request>) -> Result<Shown, Failed> {
-    let mut all = Shown::default();
-    requests.retain(Request::asks_for_anything);
+fn plan(
+    offer: &Offer,
+    remote: &Remote,
+    mut requests: Vec<ProvisionRequest>,
+) -> Result<PlanSummary, CommandError> {
+    let mut all = PlanSummary::default();
+    requests.retain(ProvisionRequest::needs_provisioning);
     if requests.is_empty() {
         return Ok(all);
     }
@@ -49,7 +56,7 @@ fn plan(offer: &Offer, remote: &Remote, mut requests: Vec<Request>) -> Result<Sh
     }
     let package = offer.choose(&remote.host, &System::of(remote)?)?;
     let (mut input, (reader, mut writer)) =
-        (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(Failed::error)?);
+        (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
     std::thread::spawn(move || io::copy(&mut input, &mut writer));
     // Programs may be forbidden to run from /tmp.
     let script = reads + &package.kind.unpack("/var/lib", &steps);
@@ -57,9 +64,9 @@ fn plan(offer: &Offer, remote: &Remote, mut requests: Vec<Request>) -> Result<Sh
     if !ended.succeeded {
         return Err(ended.failure(&remote.host));
     }
-    for shown in serde_json::Deserializer::from_str(&ended.stdout).into_iter::<Shown>() {
+    for shown in serde_json::Deserializer::from_str(&ended.stdout).into_iter::<PlanSummary>() {
         let mut shown = shown.map_err(|error| {
-            Failed::error(format!("{}: its plan cannot be read: {error}", remote.host))
+            CommandError::error(format!("{}: its plan cannot be read: {error}", remote.host))
         })?;
         shown.changes.retain(|change| !all.changes.contains(change));
         all.changes.extend(shown.changes);

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use baton_api::exit::Failed;
-use baton_api::view::Status;
+use baton_api::exit::CommandError;
+use baton_api::view::MeshStatus;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
 use baton_mesh::trust::token::JoinToken;
@@ -27,9 +27,9 @@ echo "its daemon does not start: journalctl -u baton -n 20" >&2
 exit 1"#;
 
 /// Installs the package, unless this version is there. Returns whether anything was changed.
-pub fn install(server: &Remote, system: &System, package: &Package) -> Result<bool, Failed> {
+pub fn install(server: &Remote, system: &System, package: &Package) -> Result<bool, CommandError> {
     if let Some(later) = package.later_on(system) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{}: the server has baton {later}, and this would take it back to {}. Use baton {later} for this command",
             server.host, package.version
         )));
@@ -42,7 +42,7 @@ pub fn install(server: &Remote, system: &System, package: &Package) -> Result<bo
     }
     let ended = server.run(&package.kind.install(), Input::File(package.open()?))?;
     package::check_installed(&ended)
-        .map_err(|why| Failed::error(format!("{}: {why}", server.host)))?;
+        .map_err(|why| CommandError::error(format!("{}: {why}", server.host)))?;
     Ok(true)
 }
 
@@ -50,7 +50,7 @@ pub fn install(server: &Remote, system: &System, package: &Package) -> Result<bo
 ///
 /// # Errors
 /// The server is in another mesh than the one that this was imported from, or its daemon does not start.
-pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
+pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, CommandError> {
     if let Some(old) = mesh.take::<Option<String>>(Step::Predecessor).await?
         && server
             .run(
@@ -72,7 +72,7 @@ pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
             return Ok(true);
         }
         let (host, mesh) = (&server.host, status.mesh.unwrap_or_default());
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "{host}: the server has the state of another mesh, {mesh}, or was removed from this one. To start anew, \
              run there: systemctl stop baton && rm -r /var/lib/baton"
         )));
@@ -81,11 +81,11 @@ pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
 }
 
 /// Waits until the name of a server that has left is free again.
-async fn await_removal(mesh: &Mesh, host: &str, id: &str) -> Result<(), Failed> {
+async fn await_removal(mesh: &Mesh, host: &str, id: &str) -> Result<(), CommandError> {
     let until = Instant::now() + REMOVED_WITHIN;
     while mesh.nodes().await?.iter().any(|it| it.id == id) {
         if Instant::now() >= until {
-            return Err(Failed::error(format!(
+            return Err(CommandError::error(format!(
                 "{host}: the server has left, and the mesh has not removed it yet: baton status"
             )));
         }
@@ -95,18 +95,18 @@ async fn await_removal(mesh: &Mesh, host: &str, id: &str) -> Result<(), Failed> 
 }
 
 /// Returns the status of a server's daemon; `None` if the server is in no mesh.
-pub fn status(server: &Remote) -> Result<Option<Status>, Failed> {
+pub fn status(server: &Remote) -> Result<Option<MeshStatus>, CommandError> {
     let ended = server.run(STATUS, Input::Nothing)?;
     if !ended.succeeded {
-        return Err(Failed::error(format!("{}: {}", server.host, last_line(&ended.stderr))));
+        return Err(CommandError::error(format!("{}: {}", server.host, last_line(&ended.stderr))));
     }
     Ok(serde_json::from_slice(ended.stdout.as_bytes()).ok())
 }
 
 /// Returns the name that a server has in its mesh.
-pub fn name(server: &Remote) -> Result<String, Failed> {
+pub fn name(server: &Remote) -> Result<String, CommandError> {
     let unknown = || {
-        Failed::error(format!(
+        CommandError::error(format!(
             "{}: its daemon does not say its name. Repeat this command",
             server.host
         ))
@@ -115,7 +115,7 @@ pub fn name(server: &Remote) -> Result<String, Failed> {
 }
 
 /// Lets the server into the mesh.
-pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), Failed> {
+pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), CommandError> {
     let token: String = mesh.take(Step::Token(role)).await?;
     // A server that has left sets its old key and state aside.
     let own = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
@@ -130,18 +130,18 @@ pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), 
     )?;
     if !ended.succeeded {
         let why = ended.stderr.trim().trim_start_matches("baton: ");
-        let status = server.ask::<Status>("status", Input::Nothing);
+        let status = server.ask::<MeshStatus>("status", Input::Nothing);
         let is_unheard =
             status.is_ok_and(|status| status.refused.is_none() && status.node.is_none());
         let advice = if is_unheard { "\nOpen tcp/7400 between all servers" } else { "" };
-        return Err(Failed::error(format!("{}: {why}{advice}", server.host)));
+        return Err(CommandError::error(format!("{}: {why}{advice}", server.host)));
     }
     Ok(())
 }
 
 /// Gives the server a key, unless it has one, so that people can act there while the founding server is down. Returns
 /// whether anything was changed.
-pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bool, Failed> {
+pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bool, CommandError> {
     if server.run("test -e /var/lib/baton/signing.key", Input::Nothing)?.succeeded {
         return Ok(false);
     }
@@ -149,13 +149,14 @@ pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bo
 }
 
 /// Gives the server a new key. It keeps the file of an earlier one.
-pub async fn replace_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<(), Failed> {
+pub async fn replace_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<(), CommandError> {
     let host = &server.host;
     let failed = |why: &str| {
-        Failed::error(format!("{host}: it gets no key: {why}\nThen repeat this command"))
+        CommandError::error(format!("{host}: it gets no key: {why}\nThen repeat this command"))
     };
     // An IPv6 address is no name.
-    let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;
+    let name =
+        without_user(host).parse().or_else(|_| "operator".parse()).map_err(CommandError::error)?;
     let key: String = mesh.take(Step::Key(name, rights)).await?;
     // The server may have an earlier baton, which knows only this name.
     let ended = server.run("baton credential use", Input::Text(&key))?;

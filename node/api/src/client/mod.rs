@@ -19,18 +19,18 @@ use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-use super::problem::Problem;
-use super::request::After;
-use super::routes::{self, Decode, Route};
-use crate::exit::Failed;
+use super::error::ApiError;
+use super::request::EventsQuery;
+use super::routes::{self, ApiRoute, Decode};
+use crate::exit::CommandError;
 use crate::systemctl::runs_daemon_for;
 use baton_files::paths::DATA_DIR;
 
 /// Time for a daemon to read its state and open its socket, on a busy server.
-const STARTS_WITHIN: Duration = Duration::from_secs(20);
+const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Pause between two attempts to reach a daemon that is starting.
-const CONNECT_EVERY: Duration = Duration::from_millis(100);
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Attempts at a call that is safe to repeat. A daemon starts anew whenever one of its groups changes, and drops its connections then.
 const ATTEMPTS_MAX: u32 = 3;
@@ -46,14 +46,14 @@ fn start_command() -> &'static str {
 
 /// Client for the API of one node.
 #[derive(Clone, Debug)]
-pub enum Client {
+pub enum ApiClient {
     /// Node on this machine, by the path of its socket.
     Local(PathBuf),
     /// Server of the mesh, from a machine outside.
     Remote(Arc<RemoteServer>),
 }
 
-impl Client {
+impl ApiClient {
     /// Returns the server through which this machine works, if it is outside the mesh.
     pub fn remote(&self) -> Option<&RemoteServer> {
         match self {
@@ -65,12 +65,12 @@ impl Client {
     /// Makes a call. `path` is that of the route, with the values of its parameters.
     pub(super) async fn call<I: Serialize, A>(
         &self,
-        route: Route<I, A>,
+        route: ApiRoute<I, A>,
         path: &str,
         input: &I,
-    ) -> Result<A, Failed> {
+    ) -> Result<A, CommandError> {
         let (path, body) = encode(&route.method, path, input)?;
-        self.exchange(&route.method, path, body, route.is_repeatable()).await?.decode(route.decode)
+        self.exchange(&route.method, path, body, route.is_idempotent()).await?.decode(route.decode)
     }
 
     /// Sends a request. Without the box, each crate that makes a call would compile its own HTTP client.
@@ -79,54 +79,70 @@ impl Client {
         method: &'a Method,
         path: String,
         body: Bytes,
-        is_repeatable: bool,
-    ) -> BoxFuture<'a, Result<Answer, Failed>> {
+        is_idempotent: bool,
+    ) -> BoxFuture<'a, Result<BufferedResponse, CommandError>> {
         Box::pin(async move {
-            let request = || request(method.clone(), &path, body.clone());
+            let request = || build_request(method.clone(), &path, body.clone());
             let socket = match self {
                 Self::Local(socket) => socket,
-                Self::Remote(server) => return server.ask(request()?).await,
+                Self::Remote(server) => return server.send_with_timeout(request()?).await,
             };
-            let mut attempts = 1..if is_repeatable { ATTEMPTS_MAX } else { 1 };
+            let mut attempts = 1..if is_idempotent { ATTEMPTS_MAX } else { 1 };
             loop {
                 let (stream, request) = (connect(socket).await?, request()?);
                 let exchange = async {
-                    read(begin(stream).await?.send_request(request).await.map_err(lost)?).await
+                    read_response(
+                        start_http(stream)
+                            .await?
+                            .send_request(request)
+                            .await
+                            .map_err(connection_lost_error)?,
+                    )
+                    .await
                 };
                 match exchange.await {
-                    Err(_) if attempts.next().is_some() => tokio::time::sleep(CONNECT_EVERY).await,
-                    answer => return answer,
+                    Err(_) if attempts.next().is_some() => {
+                        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await
+                    }
+                    response => return response,
                 }
             }
         })
     }
 
     /// Follows the events. The answer has server-sent events, and does not end.
-    pub async fn event_stream(&self, query: &After) -> Result<Incoming, Failed> {
+    pub async fn event_stream(&self, query: &EventsQuery) -> Result<Incoming, CommandError> {
         let Self::Local(socket) = self else {
-            return Err(Failed::refused("run this command on a server"));
+            return Err(CommandError::refused("run this command on a server"));
         };
-        let Route { method, path, .. } = routes::event_stream();
+        let ApiRoute { method, path, .. } = routes::event_stream();
         let (target, body) = encode(&method, path, query)?;
-        let response = send(socket, request(method, &target, body)?).await?;
+        let response = send(socket, build_request(method, &target, body)?).await?;
         let status = response.status();
         status
             .is_success()
             .then(|| response.into_body())
-            .ok_or_else(|| Failed::error(format!("{path}: {status}")))
+            .ok_or_else(|| CommandError::error(format!("{path}: {status}")))
     }
 }
 
 /// Returns the path with its query, and the body.
-fn encode(method: &Method, path: &str, input: &impl Serialize) -> Result<(String, Bytes), Failed> {
+fn encode(
+    method: &Method,
+    path: &str,
+    input: &impl Serialize,
+) -> Result<(String, Bytes), CommandError> {
     if method != Method::GET {
-        return Ok((path.to_owned(), serde_json::to_vec(input).map_err(Failed::error)?.into()));
+        return Ok((
+            path.to_owned(),
+            serde_json::to_vec(input).map_err(CommandError::error)?.into(),
+        ));
     }
-    let query = serde_urlencoded::to_string(input).map_err(Failed::error)?;
+    let query = serde_urlencoded::to_string(input).map_err(CommandError::error)?;
     Ok((if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }, Bytes::new()))
 }
 
-fn request(method: Method, path: &str, body: Bytes) -> Result<Request<Body>, Failed> {
+fn build_request(method: Method, path: &str, body: Bytes) -> Result<Request<Body>, CommandError> {
     let body = Full::new(body);
     Request::builder()
         .method(method)
@@ -134,16 +150,20 @@ fn request(method: Method, path: &str, body: Bytes) -> Result<Request<Body>, Fai
         .header("host", "baton")
         .header("content-type", "application/json")
         .body(body.map_err(|never| match never {}).boxed())
-        .map_err(Failed::error)
+        .map_err(CommandError::error)
 }
 
-async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming>, Failed> {
-    begin(connect(socket).await?).await?.send_request(request).await.map_err(lost)
+async fn send(socket: &Path, request: Request<Body>) -> Result<Response<Incoming>, CommandError> {
+    start_http(connect(socket).await?)
+        .await?
+        .send_request(request)
+        .await
+        .map_err(connection_lost_error)
 }
 
 /// Connects to the daemon. `systemctl restart baton` returns before the daemon listens, so a daemon that is starting gets time.
-async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
-    let until = Instant::now() + STARTS_WITHIN;
+async fn connect(socket: &Path) -> Result<UnixStream, CommandError> {
+    let deadline = Instant::now() + DAEMON_START_TIMEOUT;
     loop {
         let error = match UnixStream::connect(socket).await {
             Ok(stream) => return Ok(stream),
@@ -151,70 +171,71 @@ async fn connect(socket: &Path) -> Result<UnixStream, Failed> {
         };
         let is_closed =
             matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-        if !is_closed || Instant::now() >= until || !runs_daemon_for(socket) {
-            return Err(unreachable(socket, &error));
+        if !is_closed || Instant::now() >= deadline || !runs_daemon_for(socket) {
+            return Err(unreachable_error(socket, &error));
         }
-        tokio::time::sleep(CONNECT_EVERY).await;
+        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;
     }
 }
 
 /// Begins to speak HTTP on a new connection.
-async fn begin(
+async fn start_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-) -> Result<SendRequest<Body>, Failed> {
-    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(lost)?;
+) -> Result<SendRequest<Body>, CommandError> {
+    let (sender, connection) =
+        handshake(TokioIo::new(stream)).await.map_err(connection_lost_error)?;
     tokio::spawn(connection);
     Ok(sender)
 }
 
 /// Complete answer to a request.
-struct Answer {
+struct BufferedResponse {
     status: StatusCode,
     bytes: Bytes,
 }
 
 /// Reads an answer to its end.
-async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
+async fn read_response(response: Response<Incoming>) -> Result<BufferedResponse, CommandError> {
     let status = response.status();
-    let bytes = response.into_body().collect().await.map_err(lost)?.to_bytes();
-    Ok(Answer { status, bytes })
+    let bytes = response.into_body().collect().await.map_err(connection_lost_error)?.to_bytes();
+    Ok(BufferedResponse { status, bytes })
 }
 
-impl Answer {
+impl BufferedResponse {
     /// Decodes the answer, or the error that it reports.
-    fn decode<T>(&self, decode: Decode<T>) -> Result<T, Failed> {
+    fn decode<T>(&self, decode: Decode<T>) -> Result<T, CommandError> {
         match self.status.is_success() {
-            true => decode(&self.bytes).map_err(Failed::error),
+            true => decode(&self.bytes).map_err(CommandError::error),
             false => Err(self.error()),
         }
     }
 
-    fn error(&self) -> Failed {
-        match serde_json::from_slice::<Problem>(&self.bytes) {
-            Ok(problem) => problem.into(),
+    fn error(&self) -> CommandError {
+        match serde_json::from_slice::<ApiError>(&self.bytes) {
+            Ok(error) => error.into(),
             Err(_) => {
                 let text = String::from_utf8_lossy(&self.bytes);
-                Failed::error(format!("{}: {text}", self.status))
+                CommandError::error(format!("{}: {text}", self.status))
             }
         }
     }
 }
 
 /// Returns the error about a connection that ended too early.
-fn lost(error: hyper::Error) -> Failed {
-    Failed::error(format!(
+fn connection_lost_error(error: hyper::Error) -> CommandError {
+    CommandError::error(format!(
         "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: baton status"
     ))
 }
 
-fn unreachable(socket: &Path, error: &io::Error) -> Failed {
+fn unreachable_error(socket: &Path, error: &io::Error) -> CommandError {
     let has_no_mesh =
         socket.parent() == Some(Path::new(DATA_DIR)) && !socket.with_file_name("mesh").exists();
     // Only root may look into the directory that the package makes on a laptop.
     let has_no_mesh =
         has_no_mesh && (error.kind() == io::ErrorKind::NotFound || !runs_daemon_for(socket));
     let socket = socket.display();
-    Failed::error(match error.kind() {
+    CommandError::error(match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied if has_no_mesh => {
             "this machine is in no mesh yet, and knows none for this directory.\n\
              On a laptop, name its servers: baton connect USER@SERVER. Or found one: baton init NAME --with USER@SERVER,…\n\
@@ -238,16 +259,16 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::request::ByPerson;
+    use crate::request::AdminRequest;
 
     #[tokio::test]
-    async fn a_question_is_asked_again_if_the_daemon_drops_it_and_an_order_is_not() {
+    async fn dropped_query_is_retried_but_dropped_command_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("socket");
         let (listener, client) =
-            (tokio::net::UnixListener::bind(&socket).unwrap(), Client::Local(socket));
+            (tokio::net::UnixListener::bind(&socket).unwrap(), ApiClient::Local(socket));
         tokio::spawn(async move {
-            for answer in [
+            for response in [
                 "",
                 "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n[]",
                 "",
@@ -255,11 +276,11 @@ mod tests {
             ] {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
         assert!(client.nodes().await.unwrap().is_empty());
-        let order = client.raise_level(&ByPerson { person: "dev".to_owned() }).await;
-        assert!(order.unwrap_err().message.contains("closed the connection"));
+        let result = client.raise_level(&AdminRequest { person: "dev".to_owned() }).await;
+        assert!(result.unwrap_err().message.contains("closed the connection"));
     }
 }

@@ -19,15 +19,17 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::{Answer, Body, begin, lost, read, request};
-use crate::exit::Failed;
-use crate::routes::{self, FileBody, Route};
+use super::{
+    Body, BufferedResponse, build_request, connection_lost_error, read_response, start_http,
+};
+use crate::exit::CommandError;
+use crate::routes::{self, ApiRoute, FileBody};
 
 /// Size of the pieces in which a file is sent, in bytes.
-const PIECE_BYTES: usize = 64 * 1024;
+const UPLOAD_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Timeout for an answer. An order to a mesh without a quorum takes 15 seconds.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Default port for deployments from outside.
 pub const REMOTE_PORT: u16 = 7402;
@@ -39,8 +41,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Connects to a server (`host:port`) with a key, and returns the key that the server has proved. The caller passes it in, so that
 /// a client needs no libp2p.
-pub type Connector =
-    for<'a> fn(&'a str, &'a Signer) -> BoxFuture<'a, Result<(NodeId, Box<dyn Stream>), Failed>>;
+pub type Connector = for<'a> fn(
+    &'a str,
+    &'a Signer,
+) -> BoxFuture<'a, Result<(NodeId, Box<dyn Stream>), CommandError>>;
 
 /// Server that deploys for this machine.
 pub struct RemoteServer {
@@ -55,7 +59,7 @@ pub struct RemoteServer {
 impl RemoteServer {
     /// Names the servers to try, as `host` or `host:port`. All connections use the key of `signer`.
     pub fn new(servers: &[String], signer: Signer, connect: Connector) -> Self {
-        let addresses = servers.iter().map(|server| with_port(server)).collect();
+        let addresses = servers.iter().map(|server| with_default_port(server)).collect();
         Self { addresses, signer, connect, connection: Mutex::default() }
     }
 
@@ -65,41 +69,47 @@ impl RemoteServer {
     }
 
     /// Sends a request, on a new connection if necessary.
-    async fn send(&self, request: Request<Body>) -> Result<Answer, Failed> {
+    async fn send(&self, request: Request<Body>) -> Result<BufferedResponse, CommandError> {
         let mut connection = self.connection.lock().await;
-        let mut kept = connection.take();
-        if let Some(sender) = &mut kept
+        let mut reusable = connection.take();
+        if let Some(sender) = &mut reusable
             && sender.ready().await.is_err()
         {
-            kept = None;
+            reusable = None;
         }
-        let mut sender = match kept {
+        let mut sender = match reusable {
             Some(sender) => sender,
             None => self.open().await?,
         };
-        let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
+        let response =
+            read_response(sender.send_request(request).await.map_err(connection_lost_error)?)
+                .await?;
         *connection = Some(sender);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Like [`Self::send`], for a request that every server answers soon.
-    pub(super) async fn ask(&self, request: Request<Body>) -> Result<Answer, Failed> {
-        let answer = timeout(ANSWERED_WITHIN, self.send(request)).await;
-        answer.unwrap_or_else(|_| Err(Failed::error("the server does not answer any more")))
+    pub(super) async fn send_with_timeout(
+        &self,
+        request: Request<Body>,
+    ) -> Result<BufferedResponse, CommandError> {
+        let response = timeout(RESPONSE_TIMEOUT, self.send(request)).await;
+        response.unwrap_or_else(|_| Err(CommandError::error("the server does not answer any more")))
     }
 
     /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
     pub async fn send_file<A>(
         &self,
-        route: Route<FileBody, A>,
+        route: ApiRoute<FileBody, A>,
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
-    ) -> Result<A, Failed> {
+    ) -> Result<A, CommandError> {
         let read = File::open(file).await;
-        let opened = read.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
-        let length = opened.metadata().await.map_err(Failed::error)?.len();
+        let opened =
+            read.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
+        let length = opened.metadata().await.map_err(CommandError::error)?.len();
         let pieces = stream::try_unfold(opened, async |mut file| {
-            let mut piece = vec![0; PIECE_BYTES];
+            let mut piece = vec![0; UPLOAD_BUFFER_BYTES];
             let count = file.read(&mut piece).await?;
             piece.truncate(count);
             Ok((count > 0).then(|| (Bytes::from(piece), file)))
@@ -116,38 +126,39 @@ impl RemoteServer {
             .header("host", "baton")
             .header("content-length", length)
             .body(BodyExt::boxed(StreamBody::new(pieces)))
-            .map_err(Failed::error)?;
+            .map_err(CommandError::error)?;
         self.send(request).await?.decode(route.decode)
     }
 
     /// Connects to the first server that answers and belongs to the mesh.
-    async fn open(&self) -> Result<SendRequest<Body>, Failed> {
-        let mut obstacles = Vec::new();
+    async fn open(&self) -> Result<SendRequest<Body>, CommandError> {
+        let mut errors = Vec::new();
         for address in &self.addresses {
             match self.open_to(address).await {
                 Ok(sender) => return Ok(sender),
-                Err(failed) => obstacles.push(failed.message),
+                Err(error) => errors.push(error.message),
             }
         }
-        Err(Failed::error(obstacles.join("\n")))
+        Err(CommandError::error(errors.join("\n")))
     }
 
-    async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, Failed> {
+    async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, CommandError> {
         let (node, stream) = (self.connect)(address, &self.signer).await?;
-        let mut sender = begin(stream).await?;
-        let Route { method, path, decode, .. } = routes::member();
-        let request = request(method, path, Bytes::new())?;
-        let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
-        let certificate: NodeCertificate = answer.decode(decode).map_err(|failed| Failed {
-            message: format!("{address}: {}", failed.message),
-            ..failed
+        let mut sender = start_http(stream).await?;
+        let ApiRoute { method, path, decode, .. } = routes::member();
+        let request = build_request(method, path, Bytes::new())?;
+        let response =
+            read_response(sender.send_request(request).await.map_err(connection_lost_error)?)
+                .await?;
+        let certificate: NodeCertificate = response.decode(decode).map_err(|error| {
+            CommandError { message: format!("{address}: {}", error.message), ..error }
         })?;
         // Without this check, anybody on the way could take the release.
         let mesh = self.signer.credential().mesh;
         let is_member = certificate.node == node && chain::verify(mesh, &certificate).is_ok();
         match is_member {
             true => Ok(sender),
-            false => Err(Failed::error(format!(
+            false => Err(CommandError::error(format!(
                 "{address} does not belong to the mesh of the key in BATON_KEY; nothing was sent to it"
             ))),
         }
@@ -155,7 +166,7 @@ impl RemoteServer {
 }
 
 /// Adds the default port to a host, if there is none.
-fn with_port(server: &str) -> String {
+fn with_default_port(server: &str) -> String {
     match server.matches(':').count() {
         0 => format!("{server}:{REMOTE_PORT}"),
         1 => server.to_owned(),
@@ -186,6 +197,6 @@ mod tests {
             "[2001:db8::1]:7402",
             "[::1]:80",
         ];
-        assert_eq!(hosts.map(with_port), expected);
+        assert_eq!(hosts.map(with_default_port), expected);
     }
 }

@@ -8,7 +8,8 @@ use super::{RolloutState, RolloutView};
 /// Order that a person can give now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Action {
+#[cfg_attr(feature = "schemas", schemars(rename = "Action"))]
+pub struct RolloutAction {
     /// Order to give.
     pub order: RolloutOperation,
     /// Consequences, for the person to confirm.
@@ -17,7 +18,7 @@ pub struct Action {
     pub state: String,
 }
 
-impl Action {
+impl RolloutAction {
     /// Returns the name of the order on a button.
     pub fn label(&self) -> &'static str {
         match self.order {
@@ -31,7 +32,7 @@ impl Action {
 }
 
 /// Returns the orders that fit. `may_promote` says whether the stage is complete.
-pub(super) fn actions(view: &RolloutView, may_promote: bool) -> Vec<Action> {
+pub(super) fn available_actions(view: &RolloutView, may_promote: bool) -> Vec<RolloutAction> {
     let RolloutView { id, group, version, stage, back, over, switch, arrived, total, .. } = view;
     let is_paused = view.phase == RolloutState::Paused;
     let pace = format!("at most {} at once", view.limit.unwrap_or(1));
@@ -75,7 +76,7 @@ pub(super) fn actions(view: &RolloutView, may_promote: bool) -> Vec<Action> {
     });
     let state = format!("{id}/{stage}/{back}/{over}/{switch:?}");
     let action = |(order, effect): (RolloutOperation, Option<String>)| {
-        Some(Action { order, effect: effect?, state: state.clone() })
+        Some(RolloutAction { order, effect: effect?, state: state.clone() })
     };
     let all = [
         (RolloutOperation::Pause, pause),

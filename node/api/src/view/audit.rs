@@ -24,8 +24,8 @@ pub struct AuditView {
 }
 
 /// Returns the audit log, oldest entry first.
-pub fn audit(this: &Node) -> Vec<AuditView> {
-    let cluster = this.cluster();
+pub fn audit(node: &Node) -> Vec<AuditView> {
+    let cluster = node.cluster();
     let entries = cluster.audit().tail().map(|entry| AuditView {
         index: entry.index.0,
         at: entry.at.0,
@@ -33,7 +33,7 @@ pub fn audit(this: &Node) -> Vec<AuditView> {
         person: entry.person.clone(),
         key: entry.key.as_ref().map(ToString::to_string),
         what: entry.what.clone(),
-        refused: entry.refused.as_ref().map(crate::with_todays_names),
+        refused: entry.refused.as_ref().map(crate::with_current_names),
     });
     entries.collect()
 }

@@ -16,24 +16,25 @@ use super::{BalancerServer, BalancerView};
 
 /// Returns a group, whose servers keep the addresses that `list` has for them; `None` if there is none of that name.
 pub fn balancer(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     (name, list): (&GroupName, &ServerList),
     socket: PathBuf,
     state_file: PathBuf,
 ) -> Option<BalancerView> {
-    let cluster = this.cluster();
+    let cluster = local_node.cluster();
     let group = cluster.groups().get(name)?;
-    let status = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
+    let status = local_node.agent().report(now).balancers.remove(name).map(|sample| sample.status);
     let members = group
         .members
         .iter()
-        .filter(|(node, _)| group.external_balancer().is_none() || **node == this.id());
-    let members = members.filter_map(|(node, it)| Some((cluster.members().get(node)?, it.ports)));
+        .filter(|(node, _)| group.external_balancer().is_none() || **node == local_node.id());
+    let members = members
+        .filter_map(|(node, membership)| Some((cluster.members().get(node)?, membership.ports)));
     let slots = members
         .flat_map(|(member, ports)| ports.balanced_slots().map(move |slot| (member, ports, slot)));
     let mut servers: Vec<_> = slots
-        .map(|(member, ports, slot)| server((member, list), ports, slot, status.as_ref()))
+        .map(|(member, ports, slot)| server_view((member, list), ports, slot, status.as_ref()))
         .collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
     let release = group.installable().and_then(|release| cluster.releases().get(&release));
@@ -44,8 +45,9 @@ pub fn balancer(
         check_path: header.and_then(|header| header.ready_path),
         has_process: group.stable.map(|_| !group.switches_files),
         backend: String::new(),
-        watched: group.shared_watchers().next().is_some() || group.watchers.contains(&this.id()),
-        read_here: group.watchers.contains(&this.id()),
+        watched: group.shared_watchers().next().is_some()
+            || group.watchers.contains(&local_node.id()),
+        read_here: group.watchers.contains(&local_node.id()),
         may_follow: false,
         balancer: None,
         strategy: group.policy.strategy,
@@ -55,7 +57,7 @@ pub fn balancer(
     })
 }
 
-fn server(
+fn server_view(
     (member, list): (&Member, &ServerList),
     ports: Ports,
     slot: Slot,
@@ -63,7 +65,7 @@ fn server(
 ) -> BalancerServer {
     let hosts = || member.addresses.iter().map(|it| host_of(it.as_str()));
     let listed = list.get(&member.name).and_then(|entry| hosts().find(|it| *it == entry.host));
-    let seen = match status {
+    let observed = match status {
         Some(BalancerStatus::Seen(servers)) => servers.get(&slot.with_name(&member.name)),
         _ => None,
     };
@@ -73,6 +75,6 @@ fn server(
         host: listed.or_else(|| hosts().next()).map(str::to_owned),
         port: ports.for_slot(slot),
         agent_port: ports.agent_check,
-        state: seen.map(|server| server.state.clone()),
+        state: observed.map(|server| server.state.clone()),
     }
 }

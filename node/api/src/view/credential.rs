@@ -30,7 +30,7 @@ pub struct CredentialView {
 }
 
 /// Returns the names in a scope; `None` for all.
-pub(super) fn names<T: Ord + ToString>(scope: &Scope<T>) -> Option<Vec<String>> {
+pub(super) fn scope_names<T: Ord + ToString>(scope: &Scope<T>) -> Option<Vec<String>> {
     match scope {
         Scope::All => None,
         Scope::Only(names) => Some(names.iter().map(ToString::to_string).collect()),
@@ -38,19 +38,19 @@ pub(super) fn names<T: Ord + ToString>(scope: &Scope<T>) -> Option<Vec<String>> 
 }
 
 /// Returns the credentials of the keys that have signed releases, and of those that were announced.
-pub fn credentials(this: &Node) -> Vec<CredentialView> {
-    let view = |it: &Credential| CredentialView {
-        name: it.name.to_string(),
-        key: it.key.to_string(),
-        serial: it.serial,
-        services: names(&it.rights.services),
-        deployments: names(&it.rights.deployments).unwrap_or_default(),
-        permissions: it.rights.permissions.iter().copied().collect(),
-        groups: names(&it.rights.groups),
-        expires: it.expires.map(|expires| expires.0),
-        is_revoked: it.is_revoked(),
+pub fn credentials(node: &Node) -> Vec<CredentialView> {
+    let view = |credential: &Credential| CredentialView {
+        name: credential.name.to_string(),
+        key: credential.key.to_string(),
+        serial: credential.serial,
+        services: scope_names(&credential.rights.services),
+        deployments: scope_names(&credential.rights.deployments).unwrap_or_default(),
+        permissions: credential.rights.permissions.iter().copied().collect(),
+        groups: scope_names(&credential.rights.groups),
+        expires: credential.expires.map(|expires| expires.0),
+        is_revoked: credential.is_revoked(),
     };
-    let mut views: Vec<_> = this.cluster().credentials().iter().map(view).collect();
+    let mut views: Vec<_> = node.cluster().credentials().iter().map(view).collect();
     views.sort_by(|a, b| (&a.name, &a.key).cmp(&(&b.name, &b.key)));
     views
 }

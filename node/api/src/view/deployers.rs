@@ -18,7 +18,7 @@ pub struct Deployers {
 
 impl Deployers {
     /// Returns the server without which nobody can deploy, if that is certain.
-    pub fn only(&self) -> Option<&String> {
+    pub fn sole_deployer(&self) -> Option<&String> {
         self.with_key.first().filter(|_| self.with_key.len() == 1 && self.unknown.is_empty())
     }
 }

@@ -18,15 +18,15 @@ use baton_rollout::cluster::suspension::SuspensionKind;
 use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
-use super::front::FrontView;
-use super::job::jobs_of;
-use super::obstacle::{Obstacle, obstacles};
+use super::blocker::{MemberBlocker, member_blockers};
+use super::frontend::FrontendView;
+use super::job::group_jobs;
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
-use super::suspension::{self, Lag, OnceView, SuspensionView};
+use super::suspension::{self, MaintenanceLag, OnceWorkersView, SuspensionView};
 use super::traffic::{self, VersionTraffic};
 use crate::settings::SettingsView;
-use crate::wall_clock::since_1970;
+use crate::wall_clock::unix_time;
 
 /// A group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct GroupView {
     pub states: BTreeMap<String, ServiceState>,
     /// Obstacle of each new member that does not serve; known to the leader alone.
     #[serde(default)]
-    pub obstacles: BTreeMap<String, Obstacle>,
+    pub obstacles: BTreeMap<String, MemberBlocker>,
     /// Number of all members.
     pub members: usize,
     /// Members that a person has quarantined.
@@ -94,7 +94,7 @@ pub struct GroupView {
     pub watchers: Vec<String>,
     /// State of these balancers, and their certificates.
     #[serde(default)]
-    pub front: FrontView,
+    pub front: FrontendView,
     /// Members that have changed settings since their service was started, with the names of these.
     #[serde(default)]
     pub outdated: Vec<String>,
@@ -159,10 +159,10 @@ pub struct GroupView {
     pub suspensions: BTreeMap<SuspensionKind, SuspensionView>,
     /// Servers that have not followed the beginning or the end of that maintenance.
     #[serde(default)]
-    pub lags: BTreeMap<Lag, Vec<String>>,
+    pub lags: BTreeMap<MaintenanceLag, Vec<String>>,
     /// Place of the workers with `once`, if the release has any.
     #[serde(default)]
-    pub once: Option<OnceView>,
+    pub once: Option<OnceWorkersView>,
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
@@ -195,10 +195,10 @@ pub struct PolicyView {
     /// Time zone of these times, and of the schedules of jobs.
     pub time_zone: String,
     /// Whether the group runs the scheduled jobs of its releases.
-    #[serde(default = "is_on")]
+    #[serde(default = "default_true")]
     pub jobs: bool,
     /// Whether failed requests stop a rollout and raise an alarm.
-    #[serde(default = "is_on")]
+    #[serde(default = "default_true")]
     pub error_guard: bool,
     /// Time for which a rollout is watched after its last server, in milliseconds.
     #[serde(default)]
@@ -212,7 +212,7 @@ pub struct PolicyView {
 }
 
 /// Returns the default of a switch that an older daemon does not name.
-fn is_on() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -246,9 +246,9 @@ pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
 }
 
 /// Returns the groups.
-pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
-    let cluster = this.cluster();
-    let evidence = this.coordinator().map(|coordinator| coordinator.reports());
+pub fn groups(local_node: &Node, now: Instant) -> Vec<GroupView> {
+    let cluster = local_node.cluster();
+    let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
     let view = |(group_name, group): (&GroupName, &Group)| {
         let (limit, counted) = (group.planned_limit(cluster.level()), group.counted().count());
         let stable = group.stable.and_then(|release| cluster.releases().get(&release));
@@ -259,20 +259,20 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         });
         let outdated = outdated.collect_set(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
-            let service = evidence?.service(now, cluster, group_name, *node)?;
+            let service = reports?.service(now, cluster, group_name, *node)?;
             let ServiceCondition::SwitchedOff { reason } = &service.condition else { return None };
             Some((cluster.node_name(*node), format!("{} is {reason}", cluster.node_name(*node))))
         });
         let stopped = switched_off.collect_map();
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
-                evidence?.service(now, cluster, group_name, *node)?.worker_failure.as_ref()?;
+                reports?.service(now, cluster, group_name, *node)?.worker_failure.as_ref()?;
             Some((cluster.node_name(*node), reason.lines().next()?.to_owned()))
         });
         let worker_failures = failed_workers.collect_map();
-        let balanced = evidence.into_iter().flat_map(|evidence| {
+        let balanced = reports.into_iter().flat_map(|reports| {
             group.watchers.iter().flat_map(move |watcher| {
-                evidence.balancer_entries(now, cluster, (group_name, group), *watcher)
+                reports.balancer_entries(now, cluster, (group_name, group), *watcher)
             })
         });
         let settling = balanced
@@ -286,20 +286,21 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             .collect_set();
         let foreign_ports = group.members.keys().filter_map(|node| {
             let warning =
-                evidence?.service(now, cluster, group_name, *node)?.foreign_port.clone()?;
+                reports?.service(now, cluster, group_name, *node)?.foreign_port.clone()?;
             Some((cluster.node_name(*node), warning))
         });
-        let half_given_back = group.members.keys().filter(|node| {
-            evidence
-                .and_then(|it| it.service(now, cluster, group_name, **node))
+        let half_unadopted = group.members.keys().filter(|node| {
+            reports
+                .and_then(|health_reports| health_reports.service(now, cluster, group_name, **node))
                 .is_some_and(|it| it.is_half_given_back)
         });
-        let unavailable = evidence.map(|it| {
-            let out = it
+        let unavailable = reports.map(|health_reports| {
+            let out = health_reports
                 .unavailable(now, cluster, group_name, group)
                 .into_iter()
-                .filter(|node| !it.is_in_use(now, cluster, (group_name, group), *node));
-            let reason = |node| it.unavailability_reason(now, cluster, group_name, node);
+                .filter(|node| !health_reports.is_in_use(now, cluster, (group_name, group), *node));
+            let reason =
+                |node| health_reports.unavailability_reason(now, cluster, group_name, node);
             out.map(|node| (cluster.node_name(node), reason(node))).collect_map()
         });
         let mut other_versions = BTreeMap::new();
@@ -310,32 +311,32 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         }
         let failed_transfers = group.members.keys().filter_map(|node| {
             let (report, release) =
-                (evidence?.fresh_report(now, cluster, *node)?, group.active()?.target()?);
-            let why =
+                (reports?.fresh_report(now, cluster, *node)?, group.active()?.target()?);
+            let reason =
                 report.troubles.get(&release).filter(|_| !report.staged.contains(&release))?;
             Some(format!(
-                "{} cannot fetch {}: {why}",
+                "{} cannot fetch {}: {reason}",
                 cluster.node_name(*node),
                 cluster.version_of(release)
             ))
         });
         let states = group.members.keys().filter_map(|node| {
-            let state = service_state(this, now, (group_name, group), *node);
-            (evidence.is_some() && state != ServiceState::Serving)
+            let state = service_state(local_node, now, (group_name, group), *node);
+            (reports.is_some() && state != ServiceState::Serving)
                 .then(|| (cluster.node_name(*node), state))
         });
-        let wall = UnixTime(since_1970().as_secs());
-        let jobs = jobs_of(cluster, (group_name, group), wall);
-        let is_counted = evidence.is_none_or(|it| {
-            it.requests(group_name).is_some()
-                || it.read_problem(now, cluster, group_name, group).is_some()
+        let wall_time = UnixTime(unix_time().as_secs());
+        let jobs = group_jobs(cluster, (group_name, group), wall_time);
+        let is_counted = reports.is_none_or(|health_reports| {
+            health_reports.requests(group_name).is_some()
+                || health_reports.read_problem(now, cluster, group_name, group).is_some()
         });
-        let orphaned = cluster.permits_in(group_name).filter(|it| {
-            cluster.removed().contains_key(&it.node)
-                && cluster.disrupted(group_name, group).contains(&it.node)
+        let orphaned = cluster.permits_in(group_name).filter(|permit| {
+            cluster.removed().contains_key(&permit.node)
+                && cluster.disrupted(group_name, group).contains(&permit.node)
         });
         let overrides = group.members.keys().filter_map(|node| {
-            let names = &evidence?.service(now, cluster, group_name, *node)?.settings.overrides;
+            let names = &reports?.service(now, cluster, group_name, *node)?.settings.overrides;
             (!names.is_empty()).then(|| (cluster.node_name(*node), names.clone()))
         });
         let unadmitted =
@@ -343,46 +344,55 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         GroupView {
             states: states.collect_map(),
             suspensions: suspension::suspensions(group),
-            lags: evidence
-                .map(|evidence| suspension::lags(now, cluster, evidence, (group_name, group)))
+            lags: reports
+                .map(|reports| suspension::lags(now, cluster, reports, (group_name, group)))
                 .unwrap_or_default(),
-            once: evidence
-                .and_then(|evidence| suspension::once(now, cluster, evidence, (group_name, group))),
-            obstacles: obstacles(this, now, (group_name, group)),
-            settings: SettingsView::of(cluster, group),
+            once: reports.and_then(|reports| {
+                suspension::once_workers(now, cluster, reports, (group_name, group))
+            }),
+            obstacles: member_blockers(local_node, now, (group_name, group)),
+            settings: SettingsView::from_group(cluster, group),
             overrides: overrides.collect_map(),
             unadmitted: unadmitted.map(|node| cluster.node_name(*node)).collect(),
             alarms: group
                 .health
                 .alarms
                 .iter()
-                .map(|it| (*it.0, cluster.describe_alarm(group_name, group, it)))
+                .map(|alarm| (*alarm.0, cluster.describe_alarm(group_name, group, alarm)))
                 .collect_map(),
-            traffic: traffic::recent(this, now, (group_name, group)),
-            blind_spot: evidence
-                .and_then(|it| it.uncounted_reason(now, cluster, (group_name, group)))
+            traffic: traffic::recent_traffic(local_node, now, (group_name, group)),
+            blind_spot: reports
+                .and_then(|health_reports| {
+                    health_reports.uncounted_reason(now, cluster, (group_name, group))
+                })
                 .or_else(|| traffic::blind_spot(cluster, group, is_counted).map(str::to_owned))
                 .filter(|_| counted > 0),
             foreign_ports: foreign_ports.collect_map(),
-            trouble: evidence.and_then(|it| it.trouble(now, cluster, (group_name, group))),
-            half_given_back: half_given_back.map(|node| cluster.node_name(*node)).collect(),
-            has_http_check: evidence.is_some_and(|it| it.has_http_check(now, cluster, group_name)),
-            stale: evidence
+            trouble: reports.and_then(|health_reports| {
+                health_reports.trouble(now, cluster, (group_name, group))
+            }),
+            half_given_back: half_unadopted.map(|node| cluster.node_name(*node)).collect(),
+            has_http_check: reports.is_some_and(|health_reports| {
+                health_reports.has_http_check(now, cluster, group_name)
+            }),
+            stale: reports
                 .into_iter()
-                .flat_map(|it| it.stale_members(now, cluster, (group_name, group)))
+                .flat_map(|health_reports| {
+                    health_reports.stale_members(now, cluster, (group_name, group))
+                })
                 .map(|node| cluster.node_name(node))
                 .collect(),
             orphaned_permits: orphaned
-                .map(|it| (it.id.to_string(), cluster.node_name(it.node)))
+                .map(|permit| (permit.id.to_string(), cluster.node_name(permit.node)))
                 .collect_map(),
             failed_transfers: failed_transfers.collect(),
-            job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
-            last_rollout: rollout_summary(this, now, group_name, None),
+            job_problems: jobs.iter().filter_map(|job| job.problem(wall_time)).collect(),
+            last_rollout: rollout_summary(local_node, now, group_name, None),
             switched_off: stopped.values().cloned().collect(),
             stopped,
             failed_workers: worker_failures
                 .iter()
-                .map(|(server, why)| format!("on {server}, {why}"))
+                .map(|(server, reason)| format!("on {server}, {reason}"))
                 .collect(),
             worker_failures,
             settling: settling.len(),
@@ -405,8 +415,8 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             serving: unavailable.as_ref().map(|out| counted - out.len()),
             unavailable: unavailable.unwrap_or_default(),
             kept_in: {
-                let outage = evidence
-                    .and_then(|evidence| evidence.outage(group_name))
+                let outage = reports
+                    .and_then(|reports| reports.outage(group_name))
                     .filter(|outage| outage.is_last_resort);
                 outage
                     .iter()
@@ -430,7 +440,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .collect_set()
                 .into_iter()
                 .collect(),
-            front: FrontView::of(this, now, (group_name, group)),
+            front: FrontendView::for_group(local_node, now, (group_name, group)),
             outdated: outdated.into_iter().collect(),
         }
     };

@@ -13,7 +13,8 @@ use super::rollout::{RolloutState, phase_and_reason};
 /// Rollout in the history of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct PastRollout {
+#[cfg_attr(feature = "schemas", schemars(rename = "PastRollout"))]
+pub struct PastRolloutView {
     /// Id of the rollout.
     pub id: String,
     /// Group of the rollout.
@@ -52,24 +53,24 @@ pub struct PastRollout {
     pub ended_at: Option<u64>,
 }
 
-impl PastRollout {
+impl PastRolloutView {
     /// Names the person and the key that have ordered the rollout.
-    pub fn ordered_by(&self) -> String {
+    pub fn requested_by(&self) -> String {
         let key = self.key.as_ref().map(|key| format!(" (key {key})"));
         format!("{}{}", self.person, key.unwrap_or_default())
     }
 }
 
 /// Returns the last rollouts of a group, the latest first.
-pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> {
-    let (cluster, group) = (this.cluster(), this.cluster().groups().get(name)?);
+pub fn past_rollouts(node: &Node, name: &GroupName) -> Option<Vec<PastRolloutView>> {
+    let (cluster, group) = (node.cluster(), node.cluster().groups().get(name)?);
     let view = |rollout: &Rollout| {
         let release = cluster.releases().get(&rollout.release);
         let origin = release.and_then(|release| release.header.origin.as_ref());
         let origin = origin.filter(|origin| !origin.is_modified);
         let (phase, reason) = phase_and_reason(&rollout.phase);
-        let order = cluster.audit().tail().find(|entry| entry.index == rollout.id.0);
-        PastRollout {
+        let audit_entry = cluster.audit().tail().find(|entry| entry.index == rollout.id.0);
+        PastRolloutView {
             id: rollout.id.to_string(),
             group: name.to_string(),
             version: cluster.version_of(rollout.release),
@@ -77,7 +78,10 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             author: origin.map(|origin| origin.author.clone()),
             repository: origin.and_then(|origin| origin.repository.clone()),
             phase: Some(phase),
-            reason: match (&rollout.settings, reason.or_else(|| remark(cluster, group, rollout))) {
+            reason: match (
+                &rollout.settings,
+                reason.or_else(|| history_note(cluster, group, rollout)),
+            ) {
                 (Some(step), Some(reason)) => Some(format!("change of {}; {reason}", step.names)),
                 (Some(step), None) => Some(format!("with a change of {}", step.names)),
                 (None, reason) => reason,
@@ -87,7 +91,7 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             awaits_approval: rollout.awaits_approval(),
             over: rollout.phase.is_over(),
             person: rollout.person.clone(),
-            key: order.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
+            key: audit_entry.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),
             created_at: rollout.created_at.0,
             ended_at: rollout.ended_at.map(|ended| ended.0),
         }
@@ -96,14 +100,14 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
 }
 
 /// Marks a restart, a rollout that was aborted because of a task, and one that a person has taken back after its end.
-fn remark(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
+fn history_note(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.restart {
         return Some("restart".to_owned());
     }
     if let Some(correction) = rollout.replaced_by {
         return Some(format!("failed, and was replaced by {}", cluster.version_of(correction)));
     }
-    let has_failed = |it: &&RolloutTask| matches!(it.outcome, Some(TaskOutcome::Failed { .. }));
+    let has_failed = |task: &&RolloutTask| matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
     if let Some(task) = rollout.tasks.iter().find(has_failed) {
         return Some(format!("after the task {} had failed", task.title.name));
     }

@@ -84,17 +84,18 @@ impl fmt::Display for RunState {
 }
 
 /// Seconds by which the clocks of two leaders may differ before that counts as a fault of the job.
-const AHEAD_MAX: u64 = 3_600;
+const CLOCK_SKEW_SECONDS_MAX: u64 = 3_600;
 
 /// Seconds for which a run without success is a problem in `baton status`. A monthly job would otherwise hide all other problems.
-const TROUBLES_FOR: u64 = 24 * 3_600;
+const FAILURE_RETENTION_SECONDS: u64 = 24 * 3_600;
 
 impl JobView {
     /// Returns the last result, if that is recent and no success. A run that is skipped or goes on says nothing.
-    fn trouble(&self, now: UnixTime) -> Option<&RunView> {
-        let has_result = |it: &&RunView| !matches!(it.state, RunState::Running | RunState::Skipped);
+    fn recent_failure(&self, now: UnixTime) -> Option<&RunView> {
+        let has_result =
+            |run: &&RunView| !matches!(run.state, RunState::Running | RunState::Skipped);
         let last = self.runs.iter().find(has_result).filter(|_| self.next.is_some())?;
-        let is_recent = now.0.saturating_sub(last.ended_at?.0) < TROUBLES_FOR;
+        let is_recent = now.0.saturating_sub(last.ended_at?.0) < FAILURE_RETENTION_SECONDS;
         (is_recent && last.state != RunState::Succeeded).then_some(last)
     }
 
@@ -108,7 +109,7 @@ impl JobView {
                 next.local
             ));
         }
-        let RunView { due, state, .. } = self.trouble(now)?;
+        let RunView { due, state, .. } = self.recent_failure(now)?;
         let verb = if *state == RunState::Failed { "has" } else { "was" };
         Some(format!(
             "the run of the job {name} at {} {verb} {state}: baton job show {name} -g {group}",
@@ -118,7 +119,7 @@ impl JobView {
 }
 
 /// Returns the jobs of a group.
-pub fn jobs_of(
+pub fn group_jobs(
     cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
     now: UnixTime,
@@ -161,7 +162,7 @@ pub fn jobs_of(
             schedule: job.title.schedule.to_string(),
             time_zone: timetable.zone.name.clone(),
             next: timetable.next_due(job).map(scheduled),
-            is_ahead: job.until.0 > now.0.saturating_add(AHEAD_MAX),
+            is_ahead: job.until.0 > now.0.saturating_add(CLOCK_SKEW_SECONDS_MAX),
             runs: open.chain(job.past.iter().rev().map(past_view)).collect(),
         }
     };
@@ -170,5 +171,5 @@ pub fn jobs_of(
 
 /// Returns the jobs of all groups.
 pub fn jobs(cluster: &ClusterState, now: UnixTime) -> Vec<JobView> {
-    cluster.groups().iter().flat_map(|group| jobs_of(cluster, group, now)).collect()
+    cluster.groups().iter().flat_map(|group| group_jobs(cluster, group, now)).collect()
 }

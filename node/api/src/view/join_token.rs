@@ -6,7 +6,7 @@ use baton_protocol::node::Node;
 use baton_rollout::cluster::join_token::KnownToken;
 use serde::{Deserialize, Serialize};
 
-use super::credential::names;
+use super::credential::scope_names;
 
 /// Join token, without the secret that admits servers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub struct TokenView {
 }
 
 /// Returns the join tokens that were made or used, latest expiry first.
-pub fn join_tokens(this: &Node) -> Vec<TokenView> {
+pub fn join_tokens(node: &Node) -> Vec<TokenView> {
     let view = |(token, known): (KeyId, &KnownToken)| TokenView {
         token: token.to_string(),
         role: known.grant.role,
@@ -39,10 +39,10 @@ pub fn join_tokens(this: &Node) -> Vec<TokenView> {
         admitted: known.admitted,
         expires: known.grant.expires.0,
         is_withdrawn: known.is_withdrawn,
-        groups: names(&known.grant.rights.groups),
-        balancers: names(&known.grant.rights.balancers),
+        groups: scope_names(&known.grant.rights.groups),
+        balancers: scope_names(&known.grant.rights.balancers),
     };
-    let mut views: Vec<_> = this.cluster().tokens().map(view).collect();
+    let mut views: Vec<_> = node.cluster().tokens().map(view).collect();
     views.sort_by(|a, b| (b.expires, &a.token).cmp(&(a.expires, &b.token)));
     views
 }

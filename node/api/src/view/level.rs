@@ -5,7 +5,7 @@ use baton_base::time::Instant;
 use baton_protocol::node::{LevelOutlook, Node};
 use serde::{Deserialize, Serialize};
 
-use super::words::{by_name, named};
+use super::format::{compare_names, list_names};
 
 /// Level of the mesh: the formats and rules that all of its servers use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,10 +39,11 @@ impl LevelView {
         mut self,
         leader: Option<&String>,
         view: Option<Self>,
-        silent: Option<&[String]>,
+        unreachable: Option<&[String]>,
     ) -> Self {
         // A member that the leader hears has been upgraded since this node refused it.
-        self.too_old.retain(|name| silent.is_none_or(|silent| silent.contains(name)));
+        self.too_old
+            .retain(|name| unreachable.is_none_or(|unreachable| unreachable.contains(name)));
         let Some(Self { behind, unknown, upgrading, rises_at, too_old, highest, .. }) = view else {
             return Self { behind: leader.into_iter().cloned().collect(), ..self };
         };
@@ -50,31 +51,33 @@ impl LevelView {
             return Self { behind: leader.into_iter().cloned().collect(), ..self };
         }
         self.too_old.extend(too_old);
-        self.too_old.sort_by(|a, b| by_name(a, b));
+        self.too_old.sort_by(|a, b| compare_names(a, b));
         self.too_old.dedup();
         Self { behind, unknown, upgrading, rises_at, ..self }
     }
 
     /// Returns why the level cannot rise now.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn blocker(&self) -> Option<String> {
         match (self.behind.as_slice(), self.unknown.as_slice()) {
             ([], []) if self.upgrading.is_empty() => None,
             ([], []) => Some(format!(
                 "the upgrade of {} is not over: baton upgrade FILE",
-                named(&self.upgrading)
+                list_names(&self.upgrading)
             )),
-            ([], unknown) => Some(format!("no answer from {}", named(unknown))),
-            (behind, _) => Some(format!("the upgrade is missing on {} at least", named(behind))),
+            ([], unknown) => Some(format!("no answer from {}", list_names(unknown))),
+            (behind, _) => {
+                Some(format!("the upgrade is missing on {} at least", list_names(behind)))
+            }
         }
     }
 
     /// Says when the level rises, if this daemon understands a higher one.
-    pub fn outlook(&self) -> Option<String> {
+    pub fn describe_next_raise(&self) -> Option<String> {
         let Self { mesh, highest, .. } = self;
         let date =
             self.rises_at.and_then(|at| jiff::Timestamp::from_second(at.try_into().ok()?).ok());
-        let when = match (self.obstacle(), date) {
-            (Some(obstacle), _) => format!("It cannot rise yet: {obstacle}"),
+        let when = match (self.blocker(), date) {
+            (Some(blocker), _) => format!("It cannot rise yet: {blocker}"),
             (None, Some(date)) => format!(
                 "It rises by itself on {}. To raise it now: baton level raise",
                 date.strftime("%Y-%m-%d at %H:%M UTC")
@@ -93,36 +96,40 @@ impl LevelView {
     pub fn problems(&self) -> impl Iterator<Item = String> {
         let advice = "Install the package that the other servers have: apt install FILE, or rpm --upgrade FILE";
         let others = (!self.too_old.is_empty()).then(|| {
-            format!("the upgrade is needed on {}, whose baton is too old for the mesh's level {}. {advice}", named(&self.too_old), self.mesh)
+            format!("the upgrade is needed on {}, whose baton is too old for the mesh's level {}. {advice}", list_names(&self.too_old), self.mesh)
         });
-        let own = self.stopped_at.map(|index| {
+        let local = self.stopped_at.map(|index| {
             format!("this server needs the upgrade: it cannot read entry {index} of the log, and has stopped there. {advice}")
         });
-        others.into_iter().chain(own)
+        others.into_iter().chain(local)
     }
 }
 
 /// Returns the level as this node sees it. Only the leader knows who is behind.
-pub fn level(this: &Node, now: Instant) -> LevelView {
-    let (mesh, highest) = (this.cluster().level(), this.config().level);
+pub fn level(local_node: &Node, now: Instant) -> LevelView {
+    let (mesh, highest) = (local_node.cluster().level(), local_node.config().level);
     let names = |nodes: Vec<NodeId>| {
         let mut names: Vec<_> =
-            nodes.into_iter().map(|node| this.cluster().node_name(node)).collect();
-        names.sort_by(|a, b| by_name(a, b));
+            nodes.into_iter().map(|node| local_node.cluster().node_name(node)).collect();
+        names.sort_by(|a, b| compare_names(a, b));
         names
     };
-    let LevelOutlook { behind, unknown, rises_at } = this.level_outlook(now).unwrap_or_default();
-    let is_upgrading =
-        |node: &NodeId| this.cluster().maintenance_of(*node).is_some_and(|it| it.is_upgrade());
+    let LevelOutlook { behind, unknown, rises_at } =
+        local_node.level_outlook(now).unwrap_or_default();
+    let is_upgrading = |node: &NodeId| {
+        local_node.cluster().maintenance_of(*node).is_some_and(|it| it.is_upgrade())
+    };
     LevelView {
         mesh: mesh.0,
         highest: highest.0,
         waiting: mesh.features_up_to(highest).into_iter().map(str::to_owned).collect(),
         behind: names(behind),
         unknown: names(unknown),
-        upgrading: names(this.cluster().members().keys().copied().filter(is_upgrading).collect()),
+        upgrading: names(
+            local_node.cluster().members().keys().copied().filter(is_upgrading).collect(),
+        ),
         rises_at: rises_at.map(|at| at.0),
-        too_old: names(this.outdated_members().collect()),
-        stopped_at: this.replica().stopped_at().map(|(index, _)| index.0),
+        too_old: names(local_node.outdated_members().collect()),
+        stopped_at: local_node.replica().stopped_at().map(|(index, _)| index.0),
     }
 }

@@ -124,17 +124,19 @@ impl fmt::Display for MaintenanceState {
 }
 
 /// Returns all maintenance, the oldest first.
-pub fn maintenance(this: &Node, now: Instant) -> Vec<MaintenanceView> {
-    let cluster = this.cluster();
+pub fn maintenance(local_node: &Node, now: Instant) -> Vec<MaintenanceView> {
+    let cluster = local_node.cluster();
     let permitted = cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
     let waiting = cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
     let mut all: Vec<_> = permitted.chain(waiting).collect();
     all.sort_by_key(|(_, maintenance)| maintenance.id);
-    let view = |(node, maintenance)| view(cluster, this.coordinator(), now, node, maintenance);
+    let view = |(node, maintenance)| {
+        maintenance_view(cluster, local_node.coordinator(), now, node, maintenance)
+    };
     all.into_iter().map(view).collect()
 }
 
-fn view(
+fn maintenance_view(
     cluster: &ClusterState,
     leader: Option<&Coordinator>,
     now: Instant,
@@ -148,24 +150,27 @@ fn view(
     let is_out = begun.is_some() && (is_drained || maintenance.is_upgrade());
     let (state, reason) = match &maintenance.state {
         WorkState::Failed { reason } => (MaintenanceState::Failed, Some(reason.clone())),
-        WorkState::Succeeded | WorkState::Returned => {
-            (MaintenanceState::Returning, leader.and_then(|it| unready(cluster, it, now, node)))
-        }
+        WorkState::Succeeded | WorkState::Returned => (
+            MaintenanceState::Returning,
+            leader.and_then(|it| describe_unready_services(cluster, it, now, node)),
+        ),
         WorkState::Open if is_out => {
             let services = report.into_iter().flat_map(|it| it.services.values());
             let left_open = services.filter_map(|it| it.condition.left_open());
             (MaintenanceState::Out, left_open.reduce(u32::saturating_add).map(describe_left_open))
         }
-        WorkState::Open if begun.is_some() => {
-            (MaintenanceState::Draining, leader.and_then(|it| unready(cluster, it, now, node)))
-        }
+        WorkState::Open if begun.is_some() => (
+            MaintenanceState::Draining,
+            leader.and_then(|it| describe_unready_services(cluster, it, now, node)),
+        ),
         WorkState::Open => {
-            let judged = leader.map(|it| judge(now, cluster, it.reports(), node, maintenance));
-            (MaintenanceState::Waiting, judged.and_then(Result::err))
+            let verdict = leader
+                .map(|coordinator| judge(now, cluster, coordinator.reports(), node, maintenance));
+            (MaintenanceState::Waiting, verdict.and_then(Result::err))
         }
     };
     let is_undrained =
-        |it: &ServiceReport| matches!(it.condition, ServiceCondition::Undrained { .. });
+        |service: &ServiceReport| matches!(service.condition, ServiceCondition::Undrained { .. });
     MaintenanceView {
         id: maintenance.id,
         node: cluster.node_name(node),
@@ -183,24 +188,24 @@ fn view(
 }
 
 /// Describes the services of `node` that are not in use.
-fn unready(
+fn describe_unready_services(
     cluster: &ClusterState,
     leader: &Coordinator,
     now: Instant,
     node: NodeId,
 ) -> Option<String> {
-    let evidence = leader.reports();
-    if evidence.fresh_report(now, cluster, node).is_none() {
+    let reports = leader.reports();
+    if reports.fresh_report(now, cluster, node).is_none() {
         return Some(format!("{} is silent", cluster.node_name(node)));
     }
     let groups = cluster.groups().iter().filter(|(_, group)| group.counts(node));
-    let unready = groups.filter(|(group, _)| !evidence.is_available(now, cluster, group, node));
+    let unready = groups.filter(|(group, _)| !reports.is_available(now, cluster, group, node));
     let describe = |(group, _)| {
-        let service = evidence.service(now, cluster, group, node).map(|service| &service.condition);
-        let refusal = evidence.describe_exclusion(now, cluster, group, node);
-        let refusal = refusal.filter(|_| service.is_some_and(ServiceCondition::is_available));
+        let service = reports.service(now, cluster, group, node).map(|service| &service.condition);
+        let rejection = reports.describe_exclusion(now, cluster, group, node);
+        let rejection = rejection.filter(|_| service.is_some_and(ServiceCondition::is_available));
         let complaint =
-            refusal.unwrap_or_else(|| evidence.describe_service(now, cluster, group, node));
+            rejection.unwrap_or_else(|| reports.describe_service(now, cluster, group, node));
         format!("{group}: {complaint}")
     };
     let unready: Vec<_> = unready.map(describe).collect();

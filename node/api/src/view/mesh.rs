@@ -13,19 +13,20 @@ use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::roster::Member;
 use serde::{Deserialize, Serialize};
 
+use super::distribution::{ReleaseDistribution, active_distributions};
 use super::group::{GroupView, groups, is_quarantined};
 use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
-use super::notice::Notice;
+use super::notice::StatusMessage;
 use super::site::SiteRecord;
-use super::spread::{SpreadingRelease, spreading};
-use crate::finding::Finding;
 use crate::health::{FollowerState, LocalSetup, LostFollower};
+use crate::problems::Problem;
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Status {
+#[cfg_attr(feature = "schemas", schemars(rename = "Status"))]
+pub struct MeshStatus {
     /// Name of the mesh; `None` until the node has joined it.
     pub mesh: Option<String>,
     /// This node's id.
@@ -79,7 +80,7 @@ pub struct Status {
     pub silent: Option<Vec<String>>,
     /// Releases that servers are fetching.
     #[serde(default)]
-    pub spreading: Vec<SpreadingRelease>,
+    pub spreading: Vec<ReleaseDistribution>,
     /// Destinations to which this node fails to send notifications, each with the error.
     #[serde(default)]
     pub undelivered: Vec<String>,
@@ -97,15 +98,15 @@ pub struct Status {
     pub local_setups: BTreeMap<String, LocalSetup>,
     /// Problems of the whole mesh, the most urgent first.
     #[serde(default)]
-    pub problems: Vec<Finding>,
+    pub problems: Vec<Problem>,
     /// Problems, activities and advice, in this order. All is well if there is no problem.
     #[serde(default)]
-    pub notices: Vec<Notice>,
+    pub notices: Vec<StatusMessage>,
     /// The groups.
     pub groups: Vec<GroupView>,
 }
 
-impl Status {
+impl MeshStatus {
     /// Describes the outage that a reboot of `node` causes, if no other node reads a balancer of some group.
     pub fn outage_without(&self, node: &str) -> Option<String> {
         let groups = self.groups.iter().filter(|group| group.watchers == [node]);
@@ -178,27 +179,36 @@ pub struct NodeView {
 }
 
 /// Returns the mesh.
-pub fn status(this: &Node, now: Instant) -> Status {
-    let cluster = this.cluster();
-    let there_twice = this.coordinator().map(|coordinator| {
-        let twice = |node: &&NodeId| coordinator.reports().is_duplicated(now, **node);
-        cluster.members().keys().filter(twice).map(|node| cluster.node_name(*node)).collect()
+pub fn status(local_node: &Node, now: Instant) -> MeshStatus {
+    let cluster = local_node.cluster();
+    let duplicated = local_node.coordinator().map(|coordinator| {
+        let is_duplicated = |node: &&NodeId| coordinator.reports().is_duplicated(now, **node);
+        cluster
+            .members()
+            .keys()
+            .filter(is_duplicated)
+            .map(|node| cluster.node_name(*node))
+            .collect()
     });
     let voters: Vec<_> =
         cluster.voters().voters.values().map(|node| cluster.node_name(*node)).collect();
-    Status {
+    MeshStatus {
         mesh: cluster.mesh().map(|(_, name)| name.to_string()),
-        id: this.id().to_string(),
-        node: cluster.members().get(&this.id()).map(|member| member.name.to_string()),
+        id: local_node.id().to_string(),
+        node: cluster.members().get(&local_node.id()).map(|member| member.name.to_string()),
         members: cluster.members().len(),
-        connected: this.connected().count() + 1,
-        leader: this.leader().map(|node| cluster.node_name(node)),
+        connected: local_node.connected().count() + 1,
+        leader: local_node.leader().map(|node| cluster.node_name(node)),
         voters_to_spare: voters.len().saturating_sub(1) / 2,
         voters,
-        there_twice,
+        there_twice: duplicated,
         unreachable: Vec::new(),
         refused: None,
-        refused_groups: this.group_rejections().iter().map(crate::with_todays_names).collect(),
+        refused_groups: local_node
+            .group_rejections()
+            .iter()
+            .map(crate::with_current_names)
+            .collect(),
         uncleared: cluster
             .pending_group_removals()
             .map(|(name, left)| {
@@ -206,16 +216,16 @@ pub fn status(this: &Node, now: Instant) -> Status {
             })
             .collect_map(),
         applied: cluster.applied().0,
-        has_left: cluster.has_left(this.id()),
-        log_floor: this.log_floor().0,
-        level: Some(level(this, now)),
-        maintenance: maintenance(this, now),
+        has_left: cluster.has_left(local_node.id()),
+        log_floor: local_node.log_floor().0,
+        level: Some(level(local_node, now)),
+        maintenance: maintenance(local_node, now),
         followers: Vec::new(),
-        silent: this.coordinator().map(|leader| {
+        silent: local_node.coordinator().map(|leader| {
             let silent = leader.reports().unreachable_members(now, cluster).into_iter();
             silent.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
         }),
-        spreading: spreading(this, now),
+        spreading: active_distributions(local_node, now),
         undelivered: Vec::new(),
         full_disk: None,
         sites: BTreeMap::new(),
@@ -223,14 +233,18 @@ pub fn status(this: &Node, now: Instant) -> Status {
         local_setups: BTreeMap::new(),
         problems: Vec::new(),
         notices: Vec::new(),
-        groups: groups(this, now),
+        groups: groups(local_node, now),
     }
 }
 
 /// Returns those of the `failed` addresses, each with its reason, whose nodes have no other connection to this
 /// node.
-pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<UnreachableView> {
-    let (cluster, connected): (_, BTreeSet<_>) = (this.cluster(), this.connected().collect_set());
+pub fn unreachable_addresses(
+    local_node: &Node,
+    failed: Vec<(String, String)>,
+) -> Vec<UnreachableView> {
+    let (cluster, connected): (_, BTreeSet<_>) =
+        (local_node.cluster(), local_node.connected().collect_set());
     let owner = |address: &str| {
         let has = |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
         cluster.members().iter().find(|(_, member)| has(member)).map(|(node, _)| *node)
@@ -238,7 +252,7 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
     let view = |(address, reason): (String, String)| {
         let owner = owner(&address);
         let needed = match owner {
-            Some(node) => node != this.id() && !connected.contains(&node),
+            Some(node) => node != local_node.id() && !connected.contains(&node),
             None => connected.is_empty(),
         };
         let node = owner.map(|node| cluster.node_name(node));
@@ -248,9 +262,9 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
 }
 
 /// Returns the members.
-pub fn nodes(this: &Node) -> Vec<NodeView> {
-    let cluster = this.cluster();
-    let connected = this.connected().collect_set();
+pub fn nodes(local_node: &Node) -> Vec<NodeView> {
+    let cluster = local_node.cluster();
+    let connected = local_node.connected().collect_set();
     let view = |(node, member): (&NodeId, &Member)| NodeView {
         name: member.name.to_string(),
         id: node.to_string(),
@@ -259,13 +273,13 @@ pub fn nodes(this: &Node) -> Vec<NodeView> {
         addresses: member.addresses.iter().map(ToString::to_string).collect(),
         rights: member.rights.clone(),
         votes: cluster.is_voter(*node),
-        connected: *node == this.id() || connected.contains(node),
+        connected: *node == local_node.id() || connected.contains(node),
         groups: groups_with(cluster, |group| group.members.contains_key(node)),
         quarantined_in: groups_with(cluster, |group| is_quarantined(group, *node)),
         maintenance: cluster.describe_maintenance(*node),
     };
     let mut nodes: Vec<_> = cluster.members().iter().map(view).collect();
-    nodes.sort_by(|a, b| super::words::by_name(&a.name, &b.name));
+    nodes.sort_by(|a, b| super::format::compare_names(&a.name, &b.name));
     nodes
 }
 

@@ -3,12 +3,14 @@
 
 mod action;
 mod audit;
-mod balanced;
 mod balancer;
+mod balancer_types;
+mod blocker;
 mod credential;
-mod data;
 mod deployers;
-mod front;
+mod distribution;
+mod format;
+mod frontend;
 mod group;
 mod history;
 mod job;
@@ -17,22 +19,20 @@ mod level;
 mod maintenance;
 mod mesh;
 mod notice;
-mod obstacle;
 mod overview;
 mod permit;
 mod plan;
 mod release;
 mod roles;
 mod rollout;
+mod server_data;
 mod site;
-mod spread;
 mod suspension;
 mod traffic;
-mod words;
 
 pub use {
-    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, deployers::*, front::*,
-    group::*, history::*, job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*,
-    obstacle::*, overview::*, permit::*, plan::*, release::*, roles::*, rollout::*, site::*,
-    spread::*, suspension::*, traffic::*, words::*,
+    action::*, audit::*, balancer::*, balancer_types::*, blocker::*, credential::*, deployers::*,
+    distribution::*, format::*, frontend::*, group::*, history::*, job::*, join_token::*, level::*,
+    maintenance::*, mesh::*, notice::*, overview::*, permit::*, plan::*, release::*, roles::*,
+    rollout::*, server_data::*, site::*, suspension::*, traffic::*,
 };

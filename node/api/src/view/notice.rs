@@ -3,15 +3,16 @@
 use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
-use super::{Status, named};
-use crate::fix::Reader;
+use super::{MeshStatus, list_names};
+use crate::fix::ShellContext;
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Notice {
+#[cfg_attr(feature = "schemas", schemars(rename = "Notice"))]
+pub struct StatusMessage {
     /// Importance of the notice.
-    pub level: Level,
+    pub level: MessageLevel,
     /// Text in one line.
     pub text: String,
 }
@@ -20,7 +21,8 @@ pub struct Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Level {
+#[cfg_attr(feature = "schemas", schemars(rename = "Level"))]
+pub enum MessageLevel {
     /// A person should act.
     Problem,
     /// Something is under way.
@@ -29,7 +31,7 @@ pub enum Level {
     Advice,
 }
 
-impl Level {
+impl MessageLevel {
     /// All levels, the most important first, each with its heading.
     pub const HEADINGS: [(Self, &str); 3] = [
         (Self::Problem, "What needs you"),
@@ -38,26 +40,29 @@ impl Level {
     ];
 }
 
-impl Status {
+impl MeshStatus {
     /// Returns the texts of the notices of one level.
-    pub fn notices_of(&self, level: Level) -> impl Iterator<Item = &str> {
+    pub fn messages_at(&self, level: MessageLevel) -> impl Iterator<Item = &str> {
         self.notices.iter().filter(move |it| it.level == level).map(|it| it.text.as_str())
     }
 
     /// Words the notices of problems for a reader. Those of an older daemon, which has no list, stay.
-    pub fn word_problems(&mut self, reader: &Reader) {
+    pub fn render_problems(&mut self, shell: &ShellContext) {
         if !self.problems.is_empty() {
-            self.notices.retain(|notice| notice.level != Level::Problem);
-            let texts = self.problems.iter().map(|problem| problem.lines(reader).join(". "));
-            self.notices.splice(..0, texts.map(|text| Notice { level: Level::Problem, text }));
+            self.notices.retain(|notice| notice.level != MessageLevel::Problem);
+            let texts = self.problems.iter().map(|problem| problem.lines(shell).join(". "));
+            self.notices.splice(
+                ..0,
+                texts.map(|text| StatusMessage { level: MessageLevel::Problem, text }),
+            );
         }
     }
 
     /// Says whether all is well.
-    pub fn verdict(&self) -> String {
+    pub fn headline(&self) -> String {
         let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
         let troubles = || self.groups.iter().filter_map(|it| it.trouble);
-        match self.notices_of(Level::Problem).count() {
+        match self.messages_at(MessageLevel::Problem).count() {
             0 if self.groups.iter().any(|group| group.maintenance().is_some()) => {
                 "A group is in maintenance".to_owned()
             }
@@ -84,14 +89,15 @@ impl Status {
         let ports = self.groups.iter().filter_map(|group| {
             let (first, warning) = group.foreign_ports.first_key_value()?;
             let others = Vec::from_iter(group.foreign_ports.keys().skip(1).map(String::as_str));
-            let also = (!others.is_empty()).then(|| format!(". The same on {}", named(&others)));
+            let also =
+                (!others.is_empty()).then(|| format!(". The same on {}", list_names(&others)));
             Some(format!("{}: on {first}, {warning}{}", group.name, also.unwrap_or_default()))
         });
-        ports.chain(self.unseen()).chain(self.unvisited())
+        ports.chain(self.blind_spot_caveat()).chain(self.unvisited_caveat())
     }
 
     /// Names the further groups for which no answer of the real site speaks.
-    fn unvisited(&self) -> Option<String> {
+    fn unvisited_caveat(&self) -> Option<String> {
         let groups = self.groups.iter().filter(|group| {
             group.version.is_some()
                 && group.counted > 0
@@ -99,28 +105,28 @@ impl Status {
                 && group.maintenance().is_none()
         });
         let groups = Vec::from_iter(groups.filter_map(|group| match self.sites.get(&group.name) {
-            Some(site) if site.has_answer() => None,
+            Some(site) if site.has_response() => None,
             Some(site) if site.is_off => Some(format!("{} (its visit is off)", group.name)),
             _ => Some(group.name.clone()),
         }));
         (!groups.is_empty())
-            .then(|| format!("baton has no good answer from the site of {}", named(&groups)))
+            .then(|| format!("baton has no good answer from the site of {}", list_names(&groups)))
     }
 
     /// Names the groups in which requests could fail without baton noticing it.
-    pub fn unseen(&self) -> Option<String> {
+    pub fn blind_spot_caveat(&self) -> Option<String> {
         let groups = self
             .groups
             .iter()
-            .filter_map(|it| Some(format!("{} ({})", it.name, it.blind_spot.as_ref()?)))
-            .map(crate::command_names::with_todays_names);
+            .filter_map(|group| Some(format!("{} ({})", group.name, group.blind_spot.as_ref()?)))
+            .map(crate::command_names::with_current_names);
         let groups: Vec<_> = groups.collect();
         (!groups.is_empty())
-            .then(|| format!("baton cannot see whether requests fail in {}", named(&groups)))
+            .then(|| format!("baton cannot see whether requests fail in {}", list_names(&groups)))
     }
 
     /// Says how many voters may fail. If none may, as with two servers and no witness, explains the consequence.
-    pub fn to_spare(&self) -> String {
+    pub fn describe_fault_tolerance(&self) -> String {
         match self.voters_to_spare {
             0 if self.members > 2 => {
                 "none may fail yet: three running servers are needed".to_owned()
@@ -135,12 +141,14 @@ impl Status {
     }
 }
 
-impl Status {
+impl MeshStatus {
     /// Explains why a node is not a member of a mesh yet.
-    pub fn why_no_member(&self) -> String {
+    pub fn describe_pending_join(&self) -> String {
         let mut lines = vec!["not a member of a mesh yet".to_owned()];
         lines.extend(
-            self.refused.iter().map(|why| format!("the mesh does not let this server join: {why}")),
+            self.refused
+                .iter()
+                .map(|reason| format!("the mesh does not let this server join: {reason}")),
         );
         lines.extend(self.unreachable.iter().map(ToString::to_string));
         if lines.len() == 1 {

@@ -13,21 +13,21 @@ use baton_rollout::cluster::permit::PermitPurpose;
 use baton_rollout::cluster::roster::Member;
 use serde::{Deserialize, Serialize};
 
-use super::{AuditView, GroupView, PastRollout, Status, audit, past_rollouts, status};
+use super::{AuditView, GroupView, MeshStatus, PastRolloutView, audit, past_rollouts, status};
 
 /// Number of rollouts, and of entries of the audit log, in an overview.
-const LATEST_MAX: usize = 200;
+const HISTORY_ENTRIES_MAX: usize = 200;
 
 /// The mesh with all its servers and its recent past.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Overview {
     /// State of the mesh and its groups.
-    pub status: Status,
+    pub status: MeshStatus,
     /// All members, by name.
     pub servers: Vec<ServerView>,
     /// Latest rollouts of all groups, the latest first.
-    pub history: Vec<PastRollout>,
+    pub history: Vec<PastRolloutView>,
     /// Latest entries of the audit log, the latest first.
     pub audit: Vec<AuditView>,
 }
@@ -98,12 +98,12 @@ impl GroupView {
     pub fn has_aborted_change(&self) -> bool {
         let aborted =
             self.last_rollout.as_ref().filter(|last| last.phase == super::RolloutState::Aborted);
-        aborted.is_some_and(|last| last.changed_alone().is_some())
+        aborted.is_some_and(|last| last.settings_only_change().is_some())
             && !self.settings.pending.is_empty()
     }
 
     /// Returns whether a service runs another version than that of the last complete rollout.
-    pub fn is_ahead(&self, service: &ServiceView) -> bool {
+    pub fn runs_other_version(&self, service: &ServiceView) -> bool {
         service.version.is_some() && service.version != self.version
     }
 }
@@ -121,7 +121,7 @@ impl Overview {
     }
 
     /// Describes what a server does for the mesh.
-    pub fn duty(&self, server: &ServerView) -> String {
+    pub fn describe_role(&self, server: &ServerView) -> String {
         let duty = match self.status.leader.as_ref() == Some(&server.name) {
             true => Some("leader"),
             false => self.status.voters.contains(&server.name).then_some("voter"),
@@ -131,52 +131,57 @@ impl Overview {
 }
 
 /// Returns the overview, as far as this node knows it. Only the leader knows the state of the services.
-pub fn overview(this: &Node, now: Instant) -> Overview {
-    let groups = this.cluster().groups().keys();
-    let mut history: Vec<_> = groups.filter_map(|it| past_rollouts(this, it)).flatten().collect();
+pub fn overview(local_node: &Node, now: Instant) -> Overview {
+    let groups = local_node.cluster().groups().keys();
+    let mut history: Vec<_> =
+        groups.filter_map(|it| past_rollouts(local_node, it)).flatten().collect();
     history.sort_by_key(|rollout| Reverse(rollout.created_at));
-    history.truncate(LATEST_MAX);
-    let audit = audit(this).into_iter().rev().take(LATEST_MAX).collect();
-    Overview { status: status(this, now), servers: servers(this, now), history, audit }
+    history.truncate(HISTORY_ENTRIES_MAX);
+    let audit = audit(local_node).into_iter().rev().take(HISTORY_ENTRIES_MAX).collect();
+    Overview { status: status(local_node, now), servers: servers(local_node, now), history, audit }
 }
 
 /// Returns all members, by name.
-pub fn servers(this: &Node, now: Instant) -> Vec<ServerView> {
+pub fn servers(local_node: &Node, now: Instant) -> Vec<ServerView> {
     let view = |(node, member): (&NodeId, &Member)| {
-        let groups = this.cluster().groups().iter();
+        let groups = local_node.cluster().groups().iter();
         ServerView {
             name: member.name.to_string(),
             zone: member.zone.as_ref().map(ToString::to_string),
             role: member.role,
-            services: groups.filter_map(|group| service(this, now, group, *node)).collect(),
+            services: groups
+                .filter_map(|group| service_view(local_node, now, group, *node))
+                .collect(),
         }
     };
-    let mut servers: Vec<_> = this.cluster().members().iter().map(view).collect();
+    let mut servers: Vec<_> = local_node.cluster().members().iter().map(view).collect();
     // With the length first, web2 comes before web10.
-    servers.sort_by_cached_key(|it| {
-        let stem = it.name.trim_end_matches(|c: char| c.is_ascii_digit());
-        (stem.to_owned(), it.name.len(), it.name.clone())
+    servers.sort_by_cached_key(|server| {
+        let stem = server.name.trim_end_matches(|c: char| c.is_ascii_digit());
+        (stem.to_owned(), server.name.len(), server.name.clone())
     });
     servers
 }
 
-fn service(
-    this: &Node,
+fn service_view(
+    local_node: &Node,
     now: Instant,
     (name, group): (&GroupName, &Group),
     node: NodeId,
 ) -> Option<ServiceView> {
-    let (cluster, member) = (this.cluster(), group.members.get(&node)?);
-    let evidence = this.coordinator().map(|leader| leader.reports());
-    let state = service_state(this, now, (name, group), node);
+    let (cluster, member) = (local_node.cluster(), group.members.get(&node)?);
+    let reports = local_node.coordinator().map(|leader| leader.reports());
+    let state = service_state(local_node, now, (name, group), node);
     let has_reason = !matches!(state, ServiceState::Serving | ServiceState::Silent);
-    let detail = evidence
+    let detail = reports
         .filter(|_| has_reason)
-        .map(|it| it.unavailability_reason(now, cluster, name, node));
+        .map(|health_reports| health_reports.unavailability_reason(now, cluster, name, node));
     let fetched = |report: &HealthReport| {
         let of_service = |release| {
             let known = cluster.releases().get(release);
-            known.is_some_and(|it| Some(&it.header.service) == group.service.as_ref())
+            known.is_some_and(|registered| {
+                Some(&registered.header.service) == group.service.as_ref()
+            })
         };
         let (_, thousandths) = report.fetching.iter().find(|(release, _)| of_service(*release))?;
         u8::try_from(thousandths.min(&1_000) / 10).ok()
@@ -186,11 +191,11 @@ fn service(
         version: super::rollout::served_version(
             cluster,
             member,
-            evidence.and_then(|evidence| evidence.service(now, cluster, name, node)),
+            reports.and_then(|reports| reports.service(now, cluster, name, node)),
         ),
         state,
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
-        fetched_percent: evidence
+        fetched_percent: reports
             .and_then(|it| it.fresh_report(now, cluster, node))
             .and_then(fetched),
     })
@@ -198,13 +203,13 @@ fn service(
 
 /// Returns the state of a member's service.
 pub(super) fn service_state(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     (name, group): (&GroupName, &Group),
     node: NodeId,
 ) -> ServiceState {
-    let cluster = this.cluster();
-    let evidence = this.coordinator().map(|leader| leader.reports());
+    let cluster = local_node.cluster();
+    let reports = local_node.coordinator().map(|leader| leader.reports());
     let purpose = cluster.permit_in(name, node).map(|permit| &permit.purpose);
     if group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined) {
         return ServiceState::Quarantined;
@@ -212,15 +217,15 @@ pub(super) fn service_state(
     if matches!(purpose, Some(PermitPurpose::Maintenance(_))) {
         return ServiceState::Maintenance;
     }
-    let Some(evidence) = evidence else { return ServiceState::Unknown };
-    let Some(report) = evidence.fresh_report(now, cluster, node) else {
+    let Some(reports) = reports else { return ServiceState::Unknown };
+    let Some(report) = reports.fresh_report(now, cluster, node) else {
         return ServiceState::Silent;
     };
     if matches!(purpose, Some(PermitPurpose::Rollout(step)) if step.group == *name) {
         return ServiceState::Updating;
     }
     match report.services.get(name).map(|service| &service.condition) {
-        _ if evidence.is_in_use(now, cluster, (name, group), node) => ServiceState::Serving,
+        _ if reports.is_in_use(now, cluster, (name, group), node) => ServiceState::Serving,
         Some(
             ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },
         ) => ServiceState::Starting,

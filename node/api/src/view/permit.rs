@@ -60,8 +60,8 @@ pub enum PurposeView {
 }
 
 /// Returns the open permits.
-pub fn permits(this: &Node) -> Vec<PermitView> {
-    let cluster = this.cluster();
+pub fn permits(local_node: &Node) -> Vec<PermitView> {
+    let cluster = local_node.cluster();
     let view = |permit: &Permit| {
         let (purpose, failure) = match &permit.purpose {
             PermitPurpose::Rollout(step) => {
@@ -75,10 +75,10 @@ pub fn permits(this: &Node) -> Vec<PermitView> {
                 let (group, version) = (run.group.to_string(), cluster.version_of(run.release));
                 (PurposeView::Task { group, version, task: run.name.to_string() }, None)
             }
-            PermitPurpose::Maintenance(it) => {
-                let (work, person) = (it.work.clone(), it.person.clone());
+            PermitPurpose::Maintenance(maintenance) => {
+                let (work, person) = (maintenance.work.clone(), maintenance.person.clone());
                 let state = cluster.describe_maintenance(permit.node).unwrap_or_default();
-                let failure = match &it.state {
+                let failure = match &maintenance.state {
                     WorkState::Failed { reason } => Some(reason.clone()),
                     _ => None,
                 };

@@ -25,12 +25,12 @@ use baton_spec::task::TaskSummary;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
-use crate::command_names::with_todays_names;
-use crate::wall_clock::since_1970;
+use crate::command_names::with_current_names;
+use crate::wall_clock::unix_time;
 use baton_files::paths::is_database;
 
 /// Number of earlier rollouts whose duration is shown.
-const TIMED_MAX: usize = 3;
+const PAST_DURATIONS_MAX: usize = 3;
 
 /// Facts of a release's `baton.toml` that change its plan.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ pub struct ReleaseTraits {
 
 impl ReleaseTraits {
     /// Returns the facts.
-    pub fn of(spec: &ServiceSpec) -> Self {
+    pub fn from_spec(spec: &ServiceSpec) -> Self {
         Self { is_files: spec.is_files, has_balancer_delay: !spec.drain.balancer_delay.is_zero() }
     }
 }
@@ -49,7 +49,8 @@ impl ReleaseTraits {
 /// Preview of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Plan {
+#[cfg_attr(feature = "schemas", schemars(rename = "Plan"))]
+pub struct RolloutPlan {
     /// Group to roll out.
     pub group: String,
     /// Version that would be rolled out.
@@ -137,11 +138,13 @@ pub struct Plan {
     pub discarded: Option<String>,
 }
 
-impl Plan {
+impl RolloutPlan {
     /// Returns each text once, behind the names of the servers that say it.
-    pub fn by_text<'a>(said: impl Iterator<Item = (&'a String, &'a String)>) -> Vec<String> {
+    pub fn group_by_text<'a>(
+        messages: impl Iterator<Item = (&'a String, &'a String)>,
+    ) -> Vec<String> {
         let mut texts: Vec<(&String, Vec<&str>)> = Vec::new();
-        for (server, text) in said {
+        for (server, text) in messages {
             match texts.iter_mut().find(|(known, _)| *known == text) {
                 Some((_, servers)) if servers.contains(&server.as_str()) => {}
                 Some((_, servers)) => servers.push(server),
@@ -155,8 +158,9 @@ impl Plan {
     }
 
     /// Returns why the release would not start on some servers, or must not replace their containers.
-    pub fn unfitness(&self) -> Option<String> {
-        let unfit = (!self.unfit.is_empty()).then(|| Self::by_text(self.unfit.iter()).join("; "));
+    pub fn preflight_failure(&self) -> Option<String> {
+        let unfit =
+            (!self.unfit.is_empty()).then(|| Self::group_by_text(self.unfit.iter()).join("; "));
         unfit.or_else(|| self.discarded.clone())
     }
 
@@ -191,7 +195,8 @@ pub struct PlannedStage {
 /// Release to roll out.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub enum Planned {
+#[cfg_attr(feature = "schemas", schemars(rename = "Planned"))]
+pub enum PlannedRelease {
     /// No release that is known yet.
     Nothing,
     /// Registered release, by its version or id.
@@ -207,35 +212,35 @@ pub enum Planned {
 /// # Errors
 /// There is no such group or release.
 pub fn plan(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     group_name: &GroupName,
-    planned: &Planned,
+    planned: &PlannedRelease,
     allow_downtime: bool,
-) -> Result<Plan, String> {
-    let cluster = this.cluster();
+) -> Result<RolloutPlan, String> {
+    let cluster = local_node.cluster();
     let group = cluster.groups().get(group_name).ok_or_else(|| {
         format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
     })?;
-    let consented = allow_downtime.then(|| with_consent(this, now, group));
+    let consented = allow_downtime.then(|| with_downtime_allowed(local_node, now, group));
     let group = consented.as_ref().unwrap_or(group);
     let release = match planned {
-        Planned::Release(text) | Planned::NewOrEarlier(text) => {
-            Some(find_release(this, group_name, text).ok_or_else(|| {
+        PlannedRelease::Release(text) | PlannedRelease::NewOrEarlier(text) => {
+            Some(find_release(local_node, group_name, text).ok_or_else(|| {
                 format!(
                     "{group_name} has no release {text}; to list those that it has: baton release list"
                 )
             })?)
         }
-        Planned::Nothing | Planned::New(..) => None,
+        PlannedRelease::Nothing | PlannedRelease::New(..) => None,
     };
     // A group's first release goes everywhere, and so does one that the group returns to.
     let is_known = release.is_some_and(|release| group.completed.contains(&release));
     let in_stages = group.stable.is_some() && !is_known && group.policy.stages.len() > 1;
     let switches =
         release.map_or(group.is_blue_green(), |it| group.first_switch_step(it).is_some());
-    let window = group.freeze_at(UnixTime(since_1970().as_secs())).filter(|_| !is_known);
-    let mut plan = Plan {
+    let window = group.freeze_at(UnixTime(unix_time().as_secs())).filter(|_| !is_known);
+    let mut plan = RolloutPlan {
         group: group_name.to_string(),
         version: release.map(|release| cluster.version_of(release)),
         previous: group.stable.map(|release| cluster.version_of(release)),
@@ -247,8 +252,8 @@ pub fn plan(
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
-        tasks: tasks(cluster, group, planned, release),
-        stages: if in_stages { stages(group) } else { Vec::new() },
+        tasks: planned_tasks(cluster, group, planned, release),
+        stages: if in_stages { planned_stages(group) } else { Vec::new() },
         soak_seconds: group.policy.soak.as_secs(),
         gates: if in_stages || (switches && !is_known) {
             group.policy.gates.clone()
@@ -257,7 +262,7 @@ pub fn plan(
         },
         max_unavailable: group.policy.max_unavailable.to_string(),
         limit: group.planned_limit(cluster.level()).ok(),
-        took_seconds: took_seconds(group),
+        took_seconds: past_durations(group),
         unavailable: None,
         starting: Vec::new(),
         own_files: Vec::new(),
@@ -271,13 +276,14 @@ pub fn plan(
         is_provisional: false,
         conflict: cluster
             .conflicting_rollout(group, release)
-            .map(|active| with_todays_names(active.conflict())),
+            .map(|active| with_current_names(active.conflict())),
         share_obstacle: None,
-        deleted: release.and_then(|release| deleted(this, now, group, release)),
+        deleted: release
+            .and_then(|release| deleted_release_blocker(local_node, now, group, release)),
         frozen: window.map(|window| {
             CommandRejection::Frozen { group: group_name.clone(), window }.to_string()
         }),
-        warnings: balancer_warnings(this, now, group_name, group),
+        warnings: balancer_warnings(local_node, now, group_name, group),
     };
     // The release in service brings waiting settings by a restart.
     let renews = release == group.stable && group.needs_new_settings();
@@ -290,7 +296,7 @@ pub fn plan(
             MemberState::Counted => {
                 plan.side_by_side
                     .extend(member.ports.side_by_side.map(|_| cluster.node_name(*node)));
-                plan.warnings.extend(memory_warning(this, now, group_name, *node));
+                plan.warnings.extend(memory_warning(local_node, now, group_name, *node));
                 &mut plan.restarts
             }
             MemberState::Quarantined | MemberState::Absent => continue,
@@ -301,7 +307,7 @@ pub fn plan(
     {
         list.sort();
     }
-    if let Some(coordinator) = this.coordinator() {
+    if let Some(coordinator) = local_node.coordinator() {
         let mut unavailable = coordinator.reports().unavailable(now, cluster, group_name, group);
         unavailable.retain(|node| {
             !coordinator.reports().is_in_use(now, cluster, (group_name, group), *node)
@@ -312,36 +318,40 @@ pub fn plan(
             unavailable.iter().filter(starts).map(|node| cluster.node_name(*node)).collect();
         plan.unavailable =
             Some(unavailable.into_iter().map(|node| cluster.node_name(node)).collect());
-        let kept = group.present().filter_map(service).flat_map(|it| &it.files.persist);
-        let kept = kept.filter(|_| group.present().count() > 1).collect_set();
-        plan.warnings.extend(single_migration(&plan.tasks, &kept));
-        plan.own_files = kept.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
+        let persisted = group.present().filter_map(service).flat_map(|it| &it.files.persist);
+        let persisted = persisted.filter(|_| group.present().count() > 1).collect_set();
+        plan.warnings.extend(single_migration_warning(&plan.tasks, &persisted));
+        plan.own_files =
+            persisted.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
     }
-    if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
-        let advice =
-            cluster.hotfix_advice((group_name, group), release, |node| is_silent(this, now, node));
-        let obstacle = coordinator.reports().traffic_share_blocker(now, cluster, group_name, group);
-        plan.share_obstacle = obstacle.map(|obstacle| advice.unwrap_or(obstacle));
-        plan.warnings.extend(foreign_cookie(this, now, group_name, group));
+    if let Some(coordinator) = local_node.coordinator().filter(|_| in_stages) {
+        let advice = cluster.hotfix_advice((group_name, group), release, |node| {
+            is_unreachable(local_node, now, node)
+        });
+        let blocker = coordinator.reports().traffic_share_blocker(now, cluster, group_name, group);
+        plan.share_obstacle = blocker.map(|blocker| advice.unwrap_or(blocker));
+        plan.warnings.extend(sticky_cookie_warning(local_node, now, group_name, group));
     }
-    let mut obstacles = obstacles(this, now, group_name, group, planned, release);
-    obstacles.extend(plan.share_obstacle.iter().chain(&plan.deleted).cloned());
-    obstacles.dedup();
-    plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
+    let mut blockers = blockers(local_node, now, group_name, group, planned, release);
+    blockers.extend(plan.share_obstacle.iter().chain(&plan.deleted).cloned());
+    blockers.dedup();
+    plan.blocked = (!blockers.is_empty()).then(|| blockers.join("; "));
     plan.is_provisional = plan.deleted.is_some()
-        || this.coordinator().is_none_or(|leader| {
-            let is_silent = |node| leader.reports().fresh_report(now, cluster, node).is_none();
+        || local_node.coordinator().is_none_or(|leader| {
+            let is_unreachable = |node| leader.reports().fresh_report(now, cluster, node).is_none();
             plan.blocked.is_some()
-                && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
+                && group.counted().chain(group.watchers.iter().copied()).any(is_unreachable)
         });
     Ok(plan)
 }
 
 /// Returns the group as a rollout with a consent to downtime will find it, once its dead servers have left the count.
-fn with_consent(this: &Node, now: Instant, group: &Group) -> Group {
+fn with_downtime_allowed(local_node: &Node, now: Instant, group: &Group) -> Group {
     let mut group = group.clone();
     group.policy.max_unavailable.allow_downtime = true;
-    for node in Vec::from_iter(group.counted().filter(|node| is_silent(this, now, *node))) {
+    for node in
+        Vec::from_iter(group.counted().filter(|node| is_unreachable(local_node, now, *node)))
+    {
         if group.can_spare_one()
             && let Some(member) = Arc::make_mut(&mut group.members).get_mut(&node)
         {
@@ -355,18 +365,22 @@ fn with_consent(this: &Node, now: Instant, group: &Group) -> Group {
 }
 
 /// Returns whether this node leads, and has no recent report of a server.
-fn is_silent(this: &Node, now: Instant, node: NodeId) -> bool {
-    this.coordinator()
-        .is_some_and(|leader| leader.reports().fresh_report(now, this.cluster(), node).is_none())
+fn is_unreachable(local_node: &Node, now: Instant, node: NodeId) -> bool {
+    local_node.coordinator().is_some_and(|leader| {
+        leader.reports().fresh_report(now, local_node.cluster(), node).is_none()
+    })
 }
 
-/// Names a task that runs on one server, although each server has a database of its own among the `kept` paths.
-fn single_migration(tasks: &[TaskSummary], kept: &BTreeSet<&String>) -> Option<String> {
+/// Names a task that runs on one server, although each server has a database of its own among the `persisted` paths.
+fn single_migration_warning(
+    tasks: &[TaskSummary],
+    persisted: &BTreeSet<&String>,
+) -> Option<String> {
     let task = tasks
         .iter()
         .find(|it| !it.each_server)
         .filter(|_| tasks.iter().all(|it| !it.each_server))?;
-    let database = kept.iter().find(|it| is_database(Path::new(it)))?;
+    let database = persisted.iter().find(|it| is_database(Path::new(it)))?;
     Some(format!(
         "each server has its own SQLite database {}, and the task {} runs on only one of them. If it changes the database, give it \
          each_server = true in baton.toml",
@@ -376,7 +390,7 @@ fn single_migration(tasks: &[TaskSummary], kept: &BTreeSet<&String>) -> Option<S
 }
 
 /// Returns the stages of a group's policy.
-pub(super) fn stages(group: &Group) -> Vec<PlannedStage> {
+pub(super) fn planned_stages(group: &Group) -> Vec<PlannedStage> {
     let stage = |stage| PlannedStage {
         servers: group.stage_quota(stage),
         share_of_users: group.share_of_users(stage),
@@ -385,44 +399,56 @@ pub(super) fn stages(group: &Group) -> Vec<PlannedStage> {
 }
 
 /// Returns whether the configuration of this node names a group in which the log does not have the node yet.
-pub fn is_joining(this: &Node, name: &GroupName) -> bool {
-    let group = this.cluster().groups().get(name);
-    let member = group.and_then(|group| group.members.get(&this.id()));
-    this.config().groups.get(name).is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
+pub fn is_joining(local_node: &Node, name: &GroupName) -> bool {
+    let group = local_node.cluster().groups().get(name);
+    let member = group.and_then(|group| group.members.get(&local_node.id()));
+    local_node
+        .config()
+        .groups
+        .get(name)
+        .is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
 }
 
 /// Names a release of an earlier rollout that no server has any more. Another rollout would wait for it forever.
-fn deleted(this: &Node, now: Instant, group: &Group, release: ReleaseId) -> Option<String> {
-    let evidence = this.coordinator()?.reports();
+fn deleted_release_blocker(
+    local_node: &Node,
+    now: Instant,
+    group: &Group,
+    release: ReleaseId,
+) -> Option<String> {
+    let reports = local_node.coordinator()?.reports();
     let is_earlier =
         group.stable != Some(release) && group.rollouts.iter().any(|it| it.release == release);
-    let is_deleted = evidence.has_waited_for_reports(now)
-        && evidence.nodes_with_release(release).next().is_none();
+    let is_deleted =
+        reports.has_waited_for_reports(now) && reports.nodes_with_release(release).next().is_none();
     (is_earlier && is_deleted).then(|| {
         format!(
             "no server has {} any more: build it again, and deploy its files with another --version",
-            this.cluster().version_of(release)
+            local_node.cluster().version_of(release)
         )
     })
 }
 
 /// Returns how long the last finished rollouts of new releases took.
-fn took_seconds(group: &Group) -> Vec<u64> {
-    let took = |it: &Rollout| {
-        let is_done = it.phase == RolloutPhase::Done && !it.restart;
-        it.ended_at.filter(|_| is_done).map(|ended| ended.0.saturating_sub(it.created_at.0))
+fn past_durations(group: &Group) -> Vec<u64> {
+    let took = |rollout: &Rollout| {
+        let is_done = rollout.phase == RolloutPhase::Done && !rollout.restart;
+        rollout
+            .ended_at
+            .filter(|_| is_done)
+            .map(|ended| ended.0.saturating_sub(rollout.created_at.0))
     };
-    group.rollouts.iter().rev().filter_map(took).take(TIMED_MAX).collect()
+    group.rollouts.iter().rev().filter_map(took).take(PAST_DURATIONS_MAX).collect()
 }
 
 /// Returns the tasks that the rollout would run.
-fn tasks(
+fn planned_tasks(
     cluster: &ClusterState,
     group: &Group,
-    planned: &Planned,
+    planned: &PlannedRelease,
     release: Option<ReleaseId>,
 ) -> Vec<TaskSummary> {
-    if let Planned::New(_, tasks) = planned {
+    if let PlannedRelease::New(_, tasks) = planned {
         return tasks.clone();
     }
     let known = release.and_then(|id| Some((id, &cluster.releases().get(&id)?.header.tasks)));
@@ -434,25 +460,23 @@ fn tasks(
 /// Returns the reasons why a drain would not be seen at the balancer. Only the leader knows the links to
 /// agents.
 fn balancer_warnings(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     group_name: &GroupName,
     group: &Group,
 ) -> Vec<String> {
-    let cluster = this.cluster();
+    let cluster = local_node.cluster();
     if !group.is_watched() {
         let has_hooks = |node| {
-            let service = this
+            let service = local_node
                 .coordinator()
-                .and_then(|it| it.reports().service(now, cluster, group_name, node));
+                .and_then(|leader| leader.reports().service(now, cluster, group_name, node));
             service.is_some_and(|it| it.has_hooks)
         };
         // A server with a shared socket is never drained.
-        if group
-            .members
-            .iter()
-            .all(|(node, it)| it.ports.side_by_side == Some(SideBySide::Socket) || has_hooks(*node))
-        {
+        if group.members.iter().all(|(node, member)| {
+            member.ports.side_by_side == Some(SideBySide::Socket) || has_hooks(*node)
+        }) {
             return Vec::new();
         }
         let text = format!(
@@ -463,23 +487,22 @@ fn balancer_warnings(
         );
         return vec![text];
     }
-    let Some(coordinator) = this.coordinator() else { return Vec::new() };
+    let Some(coordinator) = local_node.coordinator() else { return Vec::new() };
     if let Some(unread) = coordinator.reports().read_problem(now, cluster, group_name, group) {
         return vec![unread];
     }
-    let evidence = coordinator.reports();
+    let reports = coordinator.reports();
     let link = |node: &NodeId| {
-        let word = evidence.traffic(now, cluster, group_name, *node)?;
-        let servers = group
-            .watchers
-            .iter()
-            .flat_map(|it| evidence.balancer_entries(now, cluster, (group_name, group), *it));
-        let mut own =
-            servers.filter(|(id, server, _)| id.node == *node && server.agent == word.agent);
+        let traffic = reports.traffic(now, cluster, group_name, *node)?;
+        let servers = group.watchers.iter().flat_map(|watcher| {
+            reports.balancer_entries(now, cluster, (group_name, group), *watcher)
+        });
+        let mut own_servers =
+            servers.filter(|(id, server, _)| id.node == *node && server.agent == traffic.agent);
         Some((
             cluster.node_name(*node)
-                + &own.next().map(|(_, it, _)| it.address_suffix()).unwrap_or_default(),
-            word.agent,
+                + &own_servers.next().map(|(_, it, _)| it.address_suffix()).unwrap_or_default(),
+            traffic.agent,
         ))
     };
     let links = group.members.keys().filter_map(link);
@@ -493,26 +516,38 @@ fn balancer_warnings(
              run baton lb haproxy -g {group_name} --apply /etc/haproxy/haproxy.cfg"
         )),
     };
-    let remarks = evidence.config_warnings(now, cluster, (group_name, group));
-    let remarks = remarks.map(|(node, it)| {
-        format!("on {}, {}\n    {}", cluster.node_name(node), it.problem, it.fix)
+    let config_warnings = reports.config_warnings(now, cluster, (group_name, group));
+    let config_warnings = config_warnings.map(|(node, remark)| {
+        format!("on {}, {}\n    {}", cluster.node_name(node), remark.problem, remark.fix)
     });
-    links.filter_map(warning).chain(remarks).collect()
+    links.filter_map(warning).chain(config_warnings).collect()
 }
 
-fn memory_warning(this: &Node, now: Instant, group: &GroupName, node: NodeId) -> Option<String> {
-    let service = this.coordinator()?.reports().service(now, this.cluster(), group, node)?;
+fn memory_warning(
+    local_node: &Node,
+    now: Instant,
+    group: &GroupName,
+    node: NodeId,
+) -> Option<String> {
+    let service =
+        local_node.coordinator()?.reports().service(now, local_node.cluster(), group, node)?;
     let MemoryShortage { used_mib, available_mib } = service.shortage?;
     Some(format!(
         "{} may lack memory for a second instance: the service uses up to {used_mib} MiB, and {available_mib} MiB are available",
-        this.cluster().node_name(node)
+        local_node.cluster().node_name(node)
     ))
 }
 
 /// Names a balancer whose own cookie sends more users to a canary than its share.
-fn foreign_cookie(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
+fn sticky_cookie_warning(
+    local_node: &Node,
+    now: Instant,
+    name: &GroupName,
+    group: &Group,
+) -> Option<String> {
     group.share_of_users(0)?;
-    let lb = this.coordinator()?.reports().sticky_balancer(now, this.cluster(), name)?;
+    let lb =
+        local_node.coordinator()?.reports().sticky_balancer(now, local_node.cluster(), name)?;
     Some(format!(
         "HAProxy on {lb} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
          its share. To let baton bind them, remove that option, and on {lb}: baton lb haproxy -g {name} --apply \
@@ -521,67 +556,69 @@ fn foreign_cookie(this: &Node, now: Instant, name: &GroupName, group: &Group) ->
 }
 
 /// Reasons to refuse a rollout, or to wait for a person.
-fn obstacles(
-    this: &Node,
+fn blockers(
+    local_node: &Node,
     now: Instant,
     name: &GroupName,
     group: &Group,
-    planned: &Planned,
+    planned: &PlannedRelease,
     release: Option<ReleaseId>,
 ) -> Vec<String> {
-    let cluster = this.cluster();
-    let mut obstacles = Vec::new();
-    if this.leader().is_none() {
-        obstacles.push("no quorum: too few voters reach each other (baton status)".to_owned());
+    let cluster = local_node.cluster();
+    let mut blockers = Vec::new();
+    if local_node.leader().is_none() {
+        blockers.push("no quorum: too few voters reach each other (baton status)".to_owned());
     }
-    let in_the_way = cluster.conflicting_rollout(group, release);
-    match (planned, in_the_way, &group.service) {
-        (_, Some(active), _) => obstacles.push(active.conflict().to_string()),
-        (Planned::New(service, _), None, Some(runs)) if service != runs => {
-            obstacles.push(cluster.wrong_service_error(name, runs, service).to_string());
+    let conflicting = cluster.conflicting_rollout(group, release);
+    match (planned, conflicting, &group.service) {
+        (_, Some(active), _) => blockers.push(active.conflict().to_string()),
+        (PlannedRelease::New(service, _), None, Some(runs)) if service != runs => {
+            blockers.push(cluster.wrong_service_error(name, runs, service).to_string());
         }
         _ => {}
     }
     match release {
-        Some(release) if in_the_way.is_none() => {
+        Some(release) if conflicting.is_none() => {
             let direction = match planned {
-                Planned::NewOrEarlier(_) => group.direction_to(release),
+                PlannedRelease::NewOrEarlier(_) => group.direction_to(release),
                 _ => RolloutDirection::Forward,
             };
-            let refusal = refusal(this, name, group, release, direction);
-            obstacles.extend(refusal.map(|it| it.to_string()));
+            let rejection = rejection(local_node, name, group, release, direction);
+            blockers.extend(rejection.map(|it| it.to_string()));
         }
         _ => {
-            obstacles.extend(group.planned_limit(cluster.level()).err().map(|it| it.to_string()));
-            obstacles.extend(cluster.blue_green_blocker(name, group));
+            blockers.extend(group.planned_limit(cluster.level()).err().map(|it| it.to_string()));
+            blockers.extend(cluster.blue_green_blocker(name, group));
         }
     }
     let goes_back = cluster.level() >= Level::FOURTH
-        && release.is_some_and(|it| group.completed.contains(&it) && group.stable != Some(it));
-    match cluster.hotfix_advice((name, group), release, |node| is_silent(this, now, node)) {
+        && release.is_some_and(|id| group.completed.contains(&id) && group.stable != Some(id));
+    match cluster
+        .hotfix_advice((name, group), release, |node| is_unreachable(local_node, now, node))
+    {
         _ if goes_back => {}
         Some(advice) => {
-            obstacles.retain(|obstacle| *obstacle != CapError::SingleServer.to_string());
-            obstacles.push(advice);
+            blockers.retain(|blocker| *blocker != CapError::SingleServer.to_string());
+            blockers.push(advice);
         }
-        None => obstacles.extend(silent(this, now, group)),
+        None => blockers.extend(unreachable_members_blocker(local_node, now, group)),
     }
-    obstacles.extend(
-        balancer_obstacle(this, now, name, group)
+    blockers.extend(
+        balancer_blocker(local_node, now, name, group)
             .filter(|_| !goes_back || cluster.level() < Level::FIFTH),
     );
-    obstacles.extend(unmeasurable_gate(this, now, name, group));
+    blockers.extend(unmeasurable_gate(local_node, now, name, group));
     // A version or the name of a variable may have these capitals, too.
     let command = format!("group set {name}");
-    obstacles
+    blockers
         .iter()
-        .map(|text| with_todays_names(text).replace("group set GROUP", &command))
+        .map(|text| with_current_names(text).replace("group set GROUP", &command))
         .collect()
 }
 
 /// Returns why the log would refuse the rollout now, apart from a freeze window.
-fn refusal(
-    this: &Node,
+fn rejection(
+    local_node: &Node,
     name: &GroupName,
     group: &Group,
     release: ReleaseId,
@@ -597,42 +634,54 @@ fn refusal(
         skips_guard: false,
         allow_downtime: false,
     };
-    let refusal = this.cluster().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
-    refusal.filter(|it| !matches!(it, CommandRejection::Frozen { .. }))
+    let rejection =
+        local_node.cluster().check_rollout(group, &new, UnixTime(unix_time().as_secs())).err();
+    rejection.filter(|it| !matches!(it, CommandRejection::Frozen { .. }))
 }
 
 /// Names a balancer that its node cannot read, or that cannot follow a shift to a second port.
-fn balancer_obstacle(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
+fn balancer_blocker(
+    local_node: &Node,
+    now: Instant,
+    name: &GroupName,
+    group: &Group,
+) -> Option<String> {
     group.counted().next()?;
-    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
+    let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());
     let has_second =
         |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second_port());
-    let obstacle = || {
+    let blocker = || {
         group
             .counted()
             .filter(has_second)
-            .find_map(|node| evidence.balancer_blocker(now, cluster, name, node))
+            .find_map(|node| reports.balancer_blocker(now, cluster, name, node))
     };
-    evidence.read_problem(now, cluster, name, group).or_else(obstacle)
+    reports.read_problem(now, cluster, name, group).or_else(blocker)
 }
 
 /// Names a gate that no server can measure. The rollout would wait for it.
-fn unmeasurable_gate(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
-    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
+fn unmeasurable_gate(
+    local_node: &Node,
+    now: Instant,
+    name: &GroupName,
+    group: &Group,
+) -> Option<String> {
+    let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());
     let mut gates = group.policy.gates.iter().filter(|gate| !gate.is_approval());
-    gates.find_map(|gate| evidence.unmeasurable_reason(now, cluster, name, gate))
+    gates.find_map(|gate| reports.unmeasurable_reason(now, cluster, name, gate))
 }
 
 /// Names the members that send no report, if they are as many as may be down: then no other member gets a
 /// permit.
-fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
-    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
+fn unreachable_members_blocker(local_node: &Node, now: Instant, group: &Group) -> Option<String> {
+    let (cluster, reports) = (local_node.cluster(), local_node.coordinator()?.reports());
     let limit = group.planned_limit(cluster.level()).ok()? as usize;
-    let silent =
-        group.counted().filter(|node| evidence.fresh_report(now, cluster, *node).is_none());
-    let silent: Vec<_> = silent.map(|node| cluster.node_name(node)).collect();
-    (silent.len() >= limit.max(1)).then(|| {
-        let names = silent.join(", ");
+    let unreachable_members =
+        group.counted().filter(|node| reports.fresh_report(now, cluster, *node).is_none());
+    let unreachable_members: Vec<_> =
+        unreachable_members.map(|node| cluster.node_name(node)).collect();
+    (unreachable_members.len() >= limit.max(1)).then(|| {
+        let names = unreachable_members.join(", ");
         match group.switches_files {
             true => format!(
                 "{names} cannot be reached, so the rollout could not end: bring it back first"

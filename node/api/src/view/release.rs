@@ -46,7 +46,8 @@ pub struct ReleaseView {
 /// Transfer progress of one release on this node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Transfer {
+#[cfg_attr(feature = "schemas", schemars(rename = "Transfer"))]
+pub struct ReleaseTransferView {
     /// Id of the release.
     pub release: String,
     /// Service of the release.
@@ -78,9 +79,10 @@ pub struct Transfer {
 /// Release that a person has asked this node to fetch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Fetch {
+#[cfg_attr(feature = "schemas", schemars(rename = "Fetch"))]
+pub struct FetchProgress {
     /// Progress so far.
-    pub transfer: Transfer,
+    pub transfer: ReleaseTransferView,
     /// Directory with the files of the release, once it is staged.
     pub directory: Option<PathBuf>,
 }
@@ -88,7 +90,8 @@ pub struct Fetch {
 /// Release that was seeded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct SeededView {
+#[cfg_attr(feature = "schemas", schemars(rename = "SeededView"))]
+pub struct SeedResult {
     /// Id of the release.
     pub release: String,
     /// Service of the release.
@@ -111,7 +114,8 @@ pub struct SeededView {
 /// Directory that is being made into a release on this node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct SeedView {
+#[cfg_attr(feature = "schemas", schemars(rename = "SeedView"))]
+pub struct SeedProgress {
     /// Path of the directory.
     pub source: String,
     /// Earlier name of `source`.
@@ -128,14 +132,14 @@ pub struct SeedView {
 }
 
 /// Returns the releases in the log and those that only this node knows.
-pub fn releases(this: &Node) -> Vec<ReleaseView> {
-    let cluster = this.cluster();
-    let library = this.agent().release_manager();
-    let here = library.headers().map(|(signed, header)| (signed.id(), header.clone()));
+pub fn releases(local_node: &Node) -> Vec<ReleaseView> {
+    let cluster = local_node.cluster();
+    let library = local_node.agent().release_manager();
+    let local = library.headers().map(|(signed, header)| (signed.id(), header.clone()));
     let registered = cluster.releases().iter().map(|(id, release)| (*id, release.header.clone()));
-    let all = here.chain(registered).collect_map();
+    let all = local.chain(registered).collect_map();
     let held_by = |release| {
-        let holders = this.coordinator()?.reports().nodes_with_release(release);
+        let holders = local_node.coordinator()?.reports().nodes_with_release(release);
         let mut names: Vec<_> = holders.map(|node| cluster.node_name(node)).collect();
         names.sort();
         Some(names)
@@ -159,12 +163,12 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
 }
 
 /// Returns the transfer progress of each release on this node.
-pub fn transfers(this: &Node) -> Vec<Transfer> {
-    let library = this.agent().release_manager();
+pub fn transfers(local_node: &Node) -> Vec<ReleaseTransferView> {
+    let library = local_node.agent().release_manager();
     let troubles = library.errors().collect_map();
     let view = |(signed, header): (&SignedHeader, &Header)| {
         let release = signed.id();
-        let mut transfer = Transfer {
+        let mut transfer = ReleaseTransferView {
             release: release.to_string(),
             service: header.service.to_string(),
             version: Some(header.version.to_string()),
@@ -172,18 +176,19 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
             waits_for_disk: library.waits_for_disk(release),
             damage: library.damage(release).map(str::to_owned),
             trouble: troubles.get(&release).cloned(),
-            ..Transfer::default()
+            ..ReleaseTransferView::default()
         };
         let parts =
             [ReleasePart::Manifest, ReleasePart::Content].map(|part| ObjectId { release, part });
-        for progress in parts.into_iter().filter_map(|object| this.swarm().progress(object)) {
+        for progress in parts.into_iter().filter_map(|object| local_node.swarm().progress(object)) {
             transfer.bytes_total += progress.bytes_total;
             transfer.bytes_have += progress.bytes_have;
             transfer.bytes_duplicate += progress.bytes_duplicate;
             transfer.bytes_sent += progress.bytes_sent;
             for (node, bytes) in &progress.bytes_received {
                 transfer.bytes_received += bytes;
-                *transfer.senders.entry(this.cluster().node_name(*node)).or_default() += bytes;
+                *transfer.senders.entry(local_node.cluster().node_name(*node)).or_default() +=
+                    bytes;
             }
         }
         transfer
@@ -192,13 +197,17 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 }
 
 /// Finds a release by its version or id.
-pub fn find_release(this: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
-    let cluster = this.cluster();
+pub fn find_release(local_node: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
+    let cluster = local_node.cluster();
     let service = cluster.groups().get(group).and_then(|group| group.service.clone());
     let version = baton_base::id::Version::parse_lenient(text).ok();
-    let fits = |id: &ReleaseId, header: &Header| {
+    let matches_text = |id: &ReleaseId, header: &Header| {
         let of_service = service.as_ref().is_none_or(|service| *service == header.service);
         id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())
     };
-    cluster.releases().iter().find(|(id, release)| fits(id, &release.header)).map(|(id, _)| *id)
+    cluster
+        .releases()
+        .iter()
+        .find(|(id, release)| matches_text(id, &release.header))
+        .map(|(id, _)| *id)
 }

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 /// Roles of a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Roles {
+#[cfg_attr(feature = "schemas", schemars(rename = "Roles"))]
+pub struct ServerRoles {
     /// Role in the mesh.
     pub role: MemberRole,
     /// Groups whose service it has run.
@@ -31,14 +32,14 @@ pub struct Roles {
 /// Returns the roles of the silent member with this name, or else those of the removed ones; `None` if there is neither.
 ///
 /// A replacement that is repeated finds the old server removed, and perhaps the new one under its name.
-pub fn roles(this: &Node, name: &NodeName) -> Option<Roles> {
-    Roles::of(this.cluster(), name, |node| {
-        node == this.id() || this.connected().any(|other| other == node)
+pub fn roles(local_node: &Node, name: &NodeName) -> Option<ServerRoles> {
+    ServerRoles::for_name(local_node.cluster(), name, |node| {
+        node == local_node.id() || local_node.connected().any(|other| other == node)
     })
 }
 
-impl Roles {
-    fn of(
+impl ServerRoles {
+    fn for_name(
         cluster: &ClusterState,
         name: &NodeName,
         is_alive: impl Fn(NodeId) -> bool,
@@ -49,7 +50,9 @@ impl Roles {
         // An interrupted replacement leaves a member of that name without any role. The real predecessor is then a removed one.
         let has_role = |node: NodeId| {
             cluster.groups().values().any(|group| {
-                group.members.contains_key(&node) || balances(group, node) || builds(group, node)
+                group.members.contains_key(&node)
+                    || is_balancer(group, node)
+                    || is_builder(group, node)
             })
         };
         let mut former = Vec::from_iter(dead);
@@ -72,31 +75,31 @@ impl Roles {
             builds: BTreeSet::new(),
             key,
         };
-        for (called, group) in cluster.groups() {
+        for (group_name, group) in cluster.groups() {
             // The new machine may have got this role, and still lack its certificates.
             let was_balancer = group.balancers.lost.contains(name)
                 || named.is_some_and(|(node, _)| group.lists_balancer(*node));
             for (node, member) in &former {
                 let serves = group.members.contains_key(node)
-                    || cluster.removed().contains_key(node) && member.is_admitted_to(called);
-                roles.serves.extend(serves.then(|| called.clone()));
-                roles
-                    .balances
-                    .extend((was_balancer || balances(group, **node)).then(|| called.clone()));
-                roles.builds.extend(builds(group, **node).then(|| called.clone()));
+                    || cluster.removed().contains_key(node) && member.is_admitted_to(group_name);
+                roles.serves.extend(serves.then(|| group_name.clone()));
+                roles.balances.extend(
+                    (was_balancer || is_balancer(group, **node)).then(|| group_name.clone()),
+                );
+                roles.builds.extend(is_builder(group, **node).then(|| group_name.clone()));
             }
         }
         Some(roles)
     }
 }
 
-fn balances(group: &Group, node: NodeId) -> bool {
+fn is_balancer(group: &Group, node: NodeId) -> bool {
     group.shared_watchers().any(|watcher| watcher == node)
         || group.lists_balancer(node)
         || group.balancers.off.contains(&node)
 }
 
-fn builds(group: &Group, node: NodeId) -> bool {
+fn is_builder(group: &Group, node: NodeId) -> bool {
     group.settings.definition.as_ref().and_then(|definition| definition.builder)
         == Some(BuildLocation::Server(node))
 }

@@ -16,10 +16,10 @@ use baton_rollout::slot::Slot;
 use baton_spec::task::TaskTime;
 use serde::{Deserialize, Serialize};
 
-use super::action::{Action, actions};
-use super::plan::{PlannedStage, stages};
+use super::action::{RolloutAction, available_actions};
+use super::distribution::{DistributionProgress, distribution_progress};
+use super::plan::{PlannedStage, planned_stages};
 use super::site::SiteView;
-use super::spread::{Spread, spread};
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
 
 /// A rollout.
@@ -123,7 +123,7 @@ pub struct RolloutView {
     #[serde(default)]
     pub holders: Vec<String>,
     /// Progress of the release, until all members have it; known to the leader alone.
-    pub spread: Option<Spread>,
+    pub spread: Option<DistributionProgress>,
     /// Rest of the present soak; known to the leader alone.
     pub soak_left_seconds: Option<u64>,
     /// Estimate of the time until the end, without that of gates, tasks and people; known to the leader alone.
@@ -140,7 +140,7 @@ pub struct RolloutView {
     pub returns_to: Option<String>,
     /// Orders that a person can give now.
     #[serde(default)]
-    pub actions: Vec<Action>,
+    pub actions: Vec<RolloutAction>,
     /// Front page through each balancer. Only a command that has waited for the end fills this in.
     #[serde(default)]
     pub sites: Vec<SiteView>,
@@ -205,7 +205,7 @@ pub struct TaskView {
     /// Time of the task.
     pub when: TaskTime,
     /// Current state.
-    pub state: TaskState,
+    pub state: RolloutTaskState,
     /// Server that runs the task.
     pub node: Option<String>,
     /// Description of the failure or interruption.
@@ -216,7 +216,8 @@ pub struct TaskView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum TaskState {
+#[cfg_attr(feature = "schemas", schemars(rename = "TaskState"))]
+pub enum RolloutTaskState {
     /// The task has not begun yet.
     Waiting,
     /// A server runs the task, or is about to.
@@ -229,7 +230,7 @@ pub enum TaskState {
     Interrupted,
 }
 
-impl fmt::Display for TaskState {
+impl fmt::Display for RolloutTaskState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
@@ -269,7 +270,7 @@ impl RolloutState {
     ];
 
     /// Returns whether a rollout in this state has ended.
-    pub fn is_over(self) -> bool {
+    pub fn is_finished(self) -> bool {
         matches!(self, Self::Done | Self::RolledBack | Self::Aborted)
     }
 }
@@ -341,12 +342,16 @@ pub struct InstanceView {
     pub condition: String,
 }
 
-fn instances(cluster: &ClusterState, ports: Ports, service: &ServiceReport) -> Vec<InstanceView> {
+fn instance_views(
+    cluster: &ClusterState,
+    ports: Ports,
+    service: &ServiceReport,
+) -> Vec<InstanceView> {
     let view = |slot, release, state| InstanceView {
         slot,
         port: ports.for_slot(slot),
         version: cluster.version_of(release),
-        condition: condition(state),
+        condition: describe_condition(state),
     };
     let active = ports
         .side_by_side
@@ -383,7 +388,7 @@ pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<St
         RolloutPhase::Forward => (RolloutState::Forward, None),
         RolloutPhase::Blocked { reason, .. } => (RolloutState::Blocked, Some(reason.clone())),
         RolloutPhase::Paused { reason, .. } => {
-            (RolloutState::Paused, Some(crate::with_todays_names(reason)))
+            (RolloutState::Paused, Some(crate::with_current_names(reason)))
         }
         RolloutPhase::RollingBack { reason } => (RolloutState::RollingBack, Some(reason.clone())),
         RolloutPhase::Done => (RolloutState::Done, None),
@@ -392,7 +397,7 @@ pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<St
     }
 }
 
-fn condition(condition: &ServiceCondition) -> String {
+fn describe_condition(condition: &ServiceCondition) -> String {
     match condition {
         ServiceCondition::Available => "available".to_owned(),
         ServiceCondition::Absent => "absent".to_owned(),
@@ -414,11 +419,13 @@ fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> T
             .is_some_and(|run| (run.release, &run.name) == (rollout.release, &task.title.name))
     });
     let (state, reason) = match &task.outcome {
-        None if permit.is_some() => (TaskState::Running, None),
-        None => (TaskState::Waiting, None),
-        Some(TaskOutcome::Succeeded) => (TaskState::Done, None),
-        Some(TaskOutcome::Failed { reason }) => (TaskState::Failed, Some(reason.clone())),
-        Some(TaskOutcome::Unknown { reason }) => (TaskState::Interrupted, Some(reason.clone())),
+        None if permit.is_some() => (RolloutTaskState::Running, None),
+        None => (RolloutTaskState::Waiting, None),
+        Some(TaskOutcome::Succeeded) => (RolloutTaskState::Done, None),
+        Some(TaskOutcome::Failed { reason }) => (RolloutTaskState::Failed, Some(reason.clone())),
+        Some(TaskOutcome::Unknown { reason }) => {
+            (RolloutTaskState::Interrupted, Some(reason.clone()))
+        }
     };
     TaskView {
         name: task.title.name.to_string(),
@@ -429,24 +436,25 @@ fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> T
     }
 }
 
-fn gate_views(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec<GateView> {
-    let cluster = this.cluster();
-    let Some((coordinator, stage)) = this.coordinator().zip(cluster.gated_stage(group)) else {
+fn gate_views(local_node: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec<GateView> {
+    let cluster = local_node.cluster();
+    let Some((coordinator, stage)) = local_node.coordinator().zip(cluster.gated_stage(group))
+    else {
         return Vec::new();
     };
     let view = |gate: &GateName| -> Vec<GateView> {
-        let readings = coordinator.reports().gate_readings(now, cluster, name, gate);
-        let readings = readings.filter(|(_, reading)| reading.stage == stage);
-        let view = |(node, reading): (&NodeName, &GateReading)| {
-            let result = reading.last.as_ref().map(|(_, result)| result);
+        let samples = coordinator.reports().gate_readings(now, cluster, name, gate);
+        let samples = samples.filter(|(_, sample)| sample.stage == stage);
+        let view = |(node, sample): (&NodeName, &GateReading)| {
+            let result = sample.last.as_ref().map(|(_, result)| result);
             GateView::new(gate, node.to_string(), result)
         };
-        readings.map(view).collect()
+        samples.map(view).collect()
     };
     group.policy.gates.iter().flat_map(view).collect()
 }
 
-fn find<'a>(
+fn find_rollout<'a>(
     cluster: &'a ClusterState,
     name: &GroupName,
     id: Option<RolloutId>,
@@ -458,43 +466,43 @@ fn find<'a>(
 
 /// Returns a rollout of a group, by default the latest.
 pub fn rollout(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     group_name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
-    let cluster = this.cluster();
-    let (group, rollout) = find(cluster, group_name, id)?;
-    let evidence = this.coordinator().map(|coordinator| coordinator.reports());
+    let cluster = local_node.cluster();
+    let (group, rollout) = find_rollout(cluster, group_name, id)?;
+    let reports = local_node.coordinator().map(|coordinator| coordinator.reports());
     let nodes = group.members.iter().map(|(node, member)| {
-        let report = evidence.and_then(|evidence| evidence.fresh_report(now, cluster, *node));
+        let report = reports.and_then(|reports| reports.fresh_report(now, cluster, *node));
         let service = report.and_then(|report| report.services.get(group_name));
         RolloutNode {
             name: cluster.node_name(*node),
             standing: member.standing,
             version: served_version(cluster, member, service),
-            condition: match (evidence, service) {
+            condition: match (reports, service) {
                 (None, _) => None,
                 _ if cluster.is_in_maintenance(*node) => cluster.describe_maintenance(*node),
-                (Some(_), Some(service)) => Some(condition(&service.condition)),
+                (Some(_), Some(service)) => Some(describe_condition(&service.condition)),
                 (Some(_), None) => Some("silent".to_owned()),
             },
             staged: report.map(|report| report.staged.contains(&rollout.release)),
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
             permit: cluster.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
             failure: rollout.failed.get(node).cloned(),
-            left_open: this.coordinator().and_then(|leader| {
+            left_open: local_node.coordinator().and_then(|leader| {
                 leader.undrained_connections().count(group_name, rollout.id, *node)
             }),
             foreign_port: service.and_then(|it| it.foreign_port.clone()),
             notes: service
                 .and_then(|it| it.notes.clone())
-                .filter(|(of, _)| *of == rollout.id)
+                .filter(|(rollout_id, _)| *rollout_id == rollout.id)
                 .unwrap_or_default()
                 .1,
             warnings: service
                 .and_then(|it| it.visit.warnings.clone())
-                .filter(|(of, _)| *of == rollout.id)
+                .filter(|(rollout_id, _)| *rollout_id == rollout.id)
                 .unwrap_or_default()
                 .1,
             cause: service
@@ -502,34 +510,39 @@ pub fn rollout(
                     member.standing == MemberState::New
                         || cluster.permit_in(group_name, *node).is_some()
                 })
-                .and_then(|it| {
+                .and_then(|service| {
                     let target = rollout.target().filter(|_| !rollout.phase.is_over())?;
-                    let of_spare = it.spare_on(target).and_then(ServiceCondition::cause);
-                    Some(of_spare.or_else(|| it.condition_on(target)?.cause())?.to_owned())
+                    let of_spare = service.spare_on(target).and_then(ServiceCondition::cause);
+                    Some(of_spare.or_else(|| service.condition_on(target)?.cause())?.to_owned())
                 }),
             ready_in: service
-                .filter(|it| {
-                    matches!(it.condition, ServiceCondition::Available | ServiceCondition::Settling)
+                .filter(|service| {
+                    matches!(
+                        service.condition,
+                        ServiceCondition::Available | ServiceCondition::Settling
+                    )
                 })
                 .map(|it| it.slot),
             prepared: member.prepared,
-            instances: service.map(|it| instances(cluster, member.ports, it)).unwrap_or_default(),
+            instances: service
+                .map(|it| instance_views(cluster, member.ports, it))
+                .unwrap_or_default(),
         }
     });
     let mut nodes: Vec<_> = nodes.collect();
-    nodes.sort_by(|a, b| super::words::by_name(&a.name, &b.name));
-    Some(RolloutView { nodes, ..rollout_summary(this, now, group_name, id)? })
+    nodes.sort_by(|a, b| super::format::compare_names(&a.name, &b.name));
+    Some(RolloutView { nodes, ..rollout_summary(local_node, now, group_name, id)? })
 }
 
 /// Returns a rollout like [`rollout`], without the state of each member.
 pub fn rollout_summary(
-    this: &Node,
+    local_node: &Node,
     now: Instant,
     name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
-    let cluster = this.cluster();
-    let (group, rollout) = find(cluster, name, id)?;
+    let cluster = local_node.cluster();
+    let (group, rollout) = find_rollout(cluster, name, id)?;
     let is_last = group.last_rollout() == Some(rollout.id);
     let (total, over) = (group.counted().count(), rollout.phase.is_over());
     let behind =
@@ -537,8 +550,10 @@ pub fn rollout_summary(
     let (phase, reason) = phase_and_reason(&rollout.phase);
     let permits = cluster.permits().values().filter(|permit| permit.belongs_to(rollout.id));
     let holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
-    let judged =
-        this.coordinator().and_then(|it| it.evaluation(now, cluster, name)).filter(|_| is_last);
+    let evaluation = local_node
+        .coordinator()
+        .and_then(|it| it.evaluation(now, cluster, name))
+        .filter(|_| is_last);
     let mut view = RolloutView {
         id: rollout.id.to_string(),
         group: name.to_string(),
@@ -562,22 +577,22 @@ pub fn rollout_summary(
             .iter()
             .map(|node| cluster.node_name(*node))
             .collect(),
-        passed_over: this
+        passed_over: local_node
             .coordinator()
             .filter(|_| is_last)
             .into_iter()
-            .flat_map(|it| it.reports().ignored_watchers(now, cluster, name))
+            .flat_map(|leader| leader.reports().ignored_watchers(now, cluster, name))
             .map(|node| cluster.node_name(node))
             .collect(),
-        error_guard: traffic::error_guard(this, group, rollout),
+        error_guard: traffic::error_guard(local_node, group, rollout),
         control: cluster
             .permits()
             .values()
             .find(|permit| rollout.is_control(permit))
             .map(|permit| cluster.node_name(permit.node)),
-        suspicion: judged.and_then(|(it, progress)| it.describe_suspicion(progress)),
-        traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),
-        watch_left_seconds: judged
+        suspicion: evaluation.and_then(|(it, progress)| it.describe_suspicion(progress)),
+        traffic: traffic::last_rollout_traffic(local_node, now, (name, group)).filter(|_| is_last),
+        watch_left_seconds: evaluation
             .filter(|_| phase == RolloutState::Forward)
             .and_then(|(it, progress)| Some(it.watch_left(progress)?.as_secs())),
         phase,
@@ -585,7 +600,7 @@ pub fn rollout_summary(
         back: rollout.is_rolling_back(),
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }),
         over,
-        leader: this.leader().map(|node| cluster.node_name(node)),
+        leader: local_node.leader().map(|node| cluster.node_name(node)),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
         share_of_users: group.active_canary_stage().filter(|_| is_last).map(|stage| stage.share),
@@ -600,16 +615,16 @@ pub fn rollout_summary(
         limit: cluster.cap_rule(group, true).ok().map(|it| it.limit()),
         permits: holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(cluster, rollout, task)).collect(),
-        gates: gate_views(this, now, name, group),
-        stage_plan: if group.policy.stages.len() > 1 { stages(group) } else { Vec::new() },
+        gates: gate_views(local_node, now, name, group),
+        stage_plan: if group.policy.stages.len() > 1 { planned_stages(group) } else { Vec::new() },
         holders,
         spread: rollout
             .target()
             .filter(|_| !over)
-            .and_then(|it| spread(this, now, it, group.present())),
-        soak_left_seconds: judged
+            .and_then(|it| distribution_progress(local_node, now, it, group.present())),
+        soak_left_seconds: evaluation
             .and_then(|(it, progress)| Some(it.soak_left(progress)?.as_secs())),
-        seconds_left: judged.and_then(|(it, progress)| Some(it.time_left(progress)?.as_secs())),
+        seconds_left: evaluation.and_then(|(it, progress)| Some(it.time_left(progress)?.as_secs())),
         person: rollout.person.clone(),
         created_at: rollout.created_at.0,
         ended_at: rollout.ended_at.map(|ended| ended.0),
@@ -621,7 +636,7 @@ pub fn rollout_summary(
         sites: Vec::new(),
         nodes: Vec::new(),
     };
-    view.actions = actions(
+    view.actions = available_actions(
         &view,
         is_last
             && !rollout.promoted

@@ -49,7 +49,7 @@ pub struct SiteRecord {
 
 impl SiteRecord {
     /// Whether the service has answered a request as one for its site.
-    pub fn has_answer(&self) -> bool {
+    pub fn has_response(&self) -> bool {
         self.views.iter().any(|view| {
             view.status.is_some_and(|status| status < 500 && !matches!(status, 400 | 421))
         })
@@ -58,12 +58,14 @@ impl SiteRecord {
 
 impl SiteView {
     /// Returns the text of each site. An address that is well through several balancers stands once.
-    pub fn texts<'a>(sites: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
-        let mut well = std::collections::BTreeSet::new();
-        let is_news = |it: &&'a Self| {
-            it.problem.is_some() || !it.missing.is_empty() || well.insert((&it.address, it.status))
+    pub fn describe_all<'a>(sites: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
+        let mut healthy = std::collections::BTreeSet::new();
+        let is_worth_listing = |site: &&'a Self| {
+            site.problem.is_some()
+                || !site.missing.is_empty()
+                || healthy.insert((&site.address, site.status))
         };
-        sites.into_iter().filter(is_news).map(ToString::to_string).collect()
+        sites.into_iter().filter(is_worth_listing).map(ToString::to_string).collect()
     }
 }
 
@@ -84,10 +86,9 @@ impl fmt::Display for SiteView {
             (0, _) => Ok(()),
             (1, 0) => write!(f, ", with the file that it names"),
             (_, 0) => write!(f, ", with its {files} styles, scripts and images"),
-            _ => self
-                .missing
-                .iter()
-                .try_for_each(|it| write!(f, "\nwarning: through {balancer}, {it}")),
+            _ => self.missing.iter().try_for_each(|missing_file| {
+                write!(f, "\nwarning: through {balancer}, {missing_file}")
+            }),
         }
     }
 }

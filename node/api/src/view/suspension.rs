@@ -12,7 +12,7 @@ use baton_rollout::coordinator::health_reports::HealthReports;
 use baton_rollout::coordinator::singleton::{Placement, SingletonPlanner};
 use serde::{Deserialize, Serialize};
 
-use super::{by_name, named};
+use super::{compare_names, list_names};
 
 /// Maintenance or freeze in force.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,7 +30,8 @@ pub struct SuspensionView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Lag {
+#[cfg_attr(feature = "schemas", schemars(rename = "Lag"))]
+pub enum MaintenanceLag {
     /// The server does not answer.
     Silent,
     /// The server's workers have not stopped.
@@ -52,7 +53,8 @@ pub enum Lag {
 /// Place of the workers with `once`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct OnceView {
+#[cfg_attr(feature = "schemas", schemars(rename = "OnceView"))]
+pub struct OnceWorkersView {
     /// Server that alone may run them.
     pub server: Option<String>,
     /// State.
@@ -66,15 +68,15 @@ impl super::GroupView {
     }
 }
 
-impl Lag {
+impl MaintenanceLag {
     /// Whether waiting does not help.
-    pub fn is_lasting(self) -> bool {
+    pub fn is_permanent(self) -> bool {
         matches!(self, Self::OwnSite | Self::NoSite)
     }
 
     /// Describes the lag of these servers.
-    pub fn in_words(self, group: &str, servers: &[String]) -> String {
-        let servers = named(servers);
+    pub fn describe(self, group: &str, servers: &[String]) -> String {
+        let servers = list_names(servers);
         match self {
             Self::Silent => format!("no answer from {servers}, where workers and sites may be as before"),
             Self::Workers => format!("workers still run on {servers}"),
@@ -90,27 +92,27 @@ impl Lag {
 
 pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionView> {
     let all = group.settings.suspensions.iter();
-    all.map(|(kind, one)| {
+    all.map(|(kind, suspension)| {
         (
             *kind,
             SuspensionView {
-                person: one.person.clone(),
-                reason: one.reason.clone(),
-                since: one.since.0,
+                person: suspension.person.clone(),
+                reason: suspension.reason.clone(),
+                since: suspension.since.0,
             },
         )
     })
     .collect_map()
 }
 
-pub(super) fn once(
+pub(super) fn once_workers(
     now: Instant,
     cluster: &ClusterState,
-    evidence: &HealthReports,
+    reports: &HealthReports,
     group: (&GroupName, &Group),
-) -> Option<OnceView> {
-    let placement = SingletonPlanner::new(now, cluster, evidence, group).placement()?;
-    Some(OnceView {
+) -> Option<OnceWorkersView> {
+    let placement = SingletonPlanner::new(now, cluster, reports, group).placement()?;
+    Some(OnceWorkersView {
         server: group.1.settings.seat.map(|seat| cluster.node_name(seat.node)),
         placement,
     })
@@ -119,10 +121,10 @@ pub(super) fn once(
 pub(super) fn lags(
     now: Instant,
     cluster: &ClusterState,
-    evidence: &HealthReports,
+    reports: &HealthReports,
     (name, group): (&GroupName, &Group),
-) -> BTreeMap<Lag, Vec<String>> {
-    let wanted = group.maintenance().map(|suspension| suspension.id);
+) -> BTreeMap<MaintenanceLag, Vec<String>> {
+    let desired = group.maintenance().map(|suspension| suspension.id);
     let mut found = Vec::new();
     for node in group
         .members
@@ -131,34 +133,38 @@ pub(super) fn lags(
         .copied()
         .chain(group.settings.seat.map(|seat| seat.node))
     {
-        let Some(report) = evidence.fresh_report(now, cluster, node) else {
+        let Some(report) = reports.fresh_report(now, cluster, node) else {
             let was_closed =
-                evidence.last_report(node).is_some_and(|report| report.closures.contains_key(name));
-            found.extend((wanted.is_some() || was_closed).then_some((Lag::Silent, node)));
+                reports.last_report(node).is_some_and(|report| report.closures.contains_key(name));
+            found.extend(
+                (desired.is_some() || was_closed).then_some((MaintenanceLag::Silent, node)),
+            );
             continue;
         };
         let (halted, closure) = (
             report.workers.get(name).and_then(|order| order.maintenance),
             report.closures.get(name),
         );
-        if wanted.is_none() {
-            found.extend((halted.is_some() || closure.is_some()).then_some((Lag::Halted, node)));
+        if desired.is_none() {
+            found.extend(
+                (halted.is_some() || closure.is_some()).then_some((MaintenanceLag::Halted, node)),
+            );
             continue;
         }
         let member = group.members.get(&node);
-        found.extend(member.filter(|_| halted != wanted).map(|_| (Lag::Workers, node)));
+        found.extend(member.filter(|_| halted != desired).map(|_| (MaintenanceLag::Workers, node)));
         let has_page = group.is_watched()
             || (group.servers_show_maintenance_page() && !report.old_sites.contains(name));
         found.extend(
             member
                 .and_then(|member| member.ports.service)
                 .filter(|_| !has_page)
-                .map(|_| (Lag::NoSite, node)),
+                .map(|_| (MaintenanceLag::NoSite, node)),
         );
-        let of_site = match closure.filter(|(id, _)| Some(*id) == wanted) {
-            None => group.watchers.contains(&node).then_some(Lag::Page),
-            Some((_, SiteClosure::Incomplete)) => Some(Lag::OwnSite),
-            Some((_, SiteClosure::Draining)) => Some(Lag::Connections),
+        let of_site = match closure.filter(|(id, _)| Some(*id) == desired) {
+            None => group.watchers.contains(&node).then_some(MaintenanceLag::Page),
+            Some((_, SiteClosure::Incomplete)) => Some(MaintenanceLag::OwnSite),
+            Some((_, SiteClosure::Draining)) => Some(MaintenanceLag::Connections),
             Some((_, SiteClosure::Closed)) => None,
         };
         found.extend(of_site.map(|lag| (lag, node)));
@@ -166,15 +172,15 @@ pub(super) fn lags(
     found.extend(
         cluster
             .open_runs()
-            .filter(|(id, _)| wanted.is_some() && id.group == *name)
-            .map(|(_, run)| (Lag::Job, run.node)),
+            .filter(|(id, _)| desired.is_some() && id.group == *name)
+            .map(|(_, run)| (MaintenanceLag::Job, run.node)),
     );
     let mut lags = BTreeMap::<_, Vec<_>>::new();
     found
         .into_iter()
         .for_each(|(lag, node)| lags.entry(lag).or_default().push(cluster.node_name(node)));
     for servers in lags.values_mut() {
-        servers.sort_by(|a, b| by_name(a, b));
+        servers.sort_by(|a, b| compare_names(a, b));
         servers.dedup();
     }
     lags

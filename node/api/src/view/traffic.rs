@@ -21,13 +21,13 @@ use baton_rollout::coordinator::request_errors::symptom::Symptom;
 use baton_rollout::coordinator::user_impact::with_settings_as_release;
 use serde::{Deserialize, Serialize};
 
-use crate::command_names::with_todays_names;
+use crate::command_names::with_current_names;
 
 /// Seconds for which the requests of a group are shown.
-const RECENT_SECONDS: u64 = 60;
+const RECENT_WINDOW_SECONDS: u64 = 60;
 
 /// Share of failed requests up to which a release is clean.
-const CLEAN_SHARE: f64 = 0.01;
+const CLEAN_FAILURE_SHARE_MAX: f64 = 0.01;
 
 /// Traffic of one version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,43 +92,49 @@ pub struct ErrorGuardView {
     pub remarks: Vec<String>,
 }
 
-type Named<'a> = (&'a GroupName, &'a Group);
+type NamedGroup<'a> = (&'a GroupName, &'a Group);
 
 /// Returns the traffic of a group in the last minute. Only the leader knows it.
-pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec<VersionTraffic> {
-    let Some(evidence) = this.coordinator().map(|it| it.reports()) else { return Vec::new() };
+pub(super) fn recent_traffic(
+    node: &Node,
+    now: Instant,
+    (name, group): NamedGroup<'_>,
+) -> Vec<VersionTraffic> {
+    let Some(reports) = node.coordinator().map(|it| it.reports()) else { return Vec::new() };
     let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
-    let from = second(now).saturating_sub(RECENT_SECONDS);
-    let totals = evidence.requests(name).into_iter().flat_map(|it| it.totals(from));
+    let from = second(now).saturating_sub(RECENT_WINDOW_SECONDS);
+    let totals = reports.requests(name).into_iter().flat_map(|it| it.totals(from));
     for ((_, release), count) in
         totals.filter(|(_, count)| count.total() + count.details.unanswered > 0)
     {
         *counts.entry(release).or_default() += count;
     }
     let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect_map();
-    let versions = versions((this.cluster(), evidence), now, (name, group), &counts).into_iter();
-    versions.map(|it| VersionTraffic { steps: Vec::new(), ..it }).collect()
+    let versions =
+        traffic_by_version((node.cluster(), reports), now, (name, group), &counts).into_iter();
+    versions.map(|traffic| VersionTraffic { steps: Vec::new(), ..traffic }).collect()
 }
 
 /// Returns the traffic during a group's last rollout. Only a leader that has seen the rollout knows it.
-pub(super) fn of_last_rollout(
-    this: &Node,
+pub(super) fn last_rollout_traffic(
+    node: &Node,
     now: Instant,
-    (name, group): Named<'_>,
+    (name, group): NamedGroup<'_>,
 ) -> Option<RolloutTraffic> {
-    let evidence = this.coordinator()?.reports();
-    let timeline = match evidence.requests(name) {
+    let reports = node.coordinator()?.reports();
+    let timeline = match reports.requests(name) {
         Some(history) => Some(&history.timeline).filter(|it| it.rollout == group.last_rollout())?,
         None => &Default::default(),
     };
-    let versions = versions((this.cluster(), evidence), now, (name, group), &timeline.releases);
+    let versions =
+        traffic_by_version((node.cluster(), reports), now, (name, group), &timeline.releases);
     Some(RolloutTraffic { step_seconds: timeline.step, versions })
 }
 
-fn versions(
-    (cluster, evidence): (&ClusterState, &HealthReports),
+fn traffic_by_version(
+    (cluster, reports): (&ClusterState, &HealthReports),
     now: Instant,
-    (name, group): Named<'_>,
+    (name, group): NamedGroup<'_>,
     counts: &BTreeMap<ReleaseId, Vec<RequestCount>>,
 ) -> Vec<VersionTraffic> {
     if cluster.level() < Level::FOURTH {
@@ -138,7 +144,7 @@ fn versions(
     let servers = group
         .watchers
         .iter()
-        .flat_map(|it| evidence.balancer_entries(now, cluster, (name, group), *it));
+        .flat_map(|watcher| reports.balancer_entries(now, cluster, (name, group), *watcher));
     for (id, server, service) in servers.filter(|(_, server, _)| server.sends) {
         let weight = match server.weighting {
             Weighting::Exact(weight) => weight.0.into(),
@@ -158,32 +164,33 @@ fn versions(
     let releases =
         weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect_set();
     let mut releases = Vec::from_iter(releases);
-    releases.sort_by_key(|it| cluster.releases().get(it).map(|it| it.header.sequence));
+    releases.sort_by_key(|release_id| {
+        cluster.releases().get(release_id).map(|registered| registered.header.sequence)
+    });
     let began = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
-    let view = |release| {
-        let steps = counts.get(&release).cloned().unwrap_or_default();
-        VersionTraffic {
-            version: match group
-                .rollouts
-                .iter()
-                .rfind(|it| it.is_settings_only() && it.error_guard_id() == release)
-            {
-                Some(rollout) => {
-                    format!("{} with new settings", cluster.version_of(rollout.release))
-                }
-                None => cluster.version_of(release),
-            },
-            weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
-                .checked_div(all),
-            requests: evidence.requests(name).map(|_| steps.iter().copied().sum()),
-            restarts: group
-                .health
-                .crashes_of(release, began)
-                .map(|it| it.report.count)
-                .fold(0, u32::saturating_add),
-            steps,
-        }
-    };
+    let view =
+        |release| {
+            let steps = counts.get(&release).cloned().unwrap_or_default();
+            VersionTraffic {
+                version: match group.rollouts.iter().rfind(|rollout| {
+                    rollout.is_settings_only() && rollout.error_guard_id() == release
+                }) {
+                    Some(rollout) => {
+                        format!("{} with new settings", cluster.version_of(rollout.release))
+                    }
+                    None => cluster.version_of(release),
+                },
+                weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
+                    .checked_div(all),
+                requests: reports.requests(name).map(|_| steps.iter().copied().sum()),
+                restarts: group
+                    .health
+                    .crashes_of(release, began)
+                    .map(|it| it.report.count)
+                    .fold(0, u32::saturating_add),
+                steps,
+            }
+        };
     releases.into_iter().map(view).collect()
 }
 
@@ -204,10 +211,10 @@ pub(super) fn blind_spot(
 }
 
 /// Returns the guard's judgment of a rollout; `None` for a restart or a return to an earlier release.
-pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
+pub(super) fn error_guard(node: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
     // The log has the counts of the last decision, and the leader shows later ones beside them.
-    let (cluster, mut record) = (this.cluster(), rollout.findings.errors);
-    let history = this.coordinator().and_then(|it| it.reports().requests(&rollout.group));
+    let (cluster, mut record) = (node.cluster(), rollout.findings.errors);
+    let history = node.coordinator().and_then(|it| it.reports().requests(&rollout.group));
     if let Some(timeline) =
         history.map(|it| &it.timeline).filter(|it| it.rollout == Some(rollout.id))
         && let Some((record, previous)) = record.as_mut().zip(rollout.previous)
@@ -216,7 +223,7 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         (record.release, record.previous) =
             (timeline.total(rollout.error_guard_id()), timeline.total(previous));
     }
-    let not_judged = |why: &str| format!("errors not judged: {why}");
+    let not_judged = |reason: &str| format!("errors not judged: {reason}");
     let is_unproven = |it: &ErrorRecord| it.result != GuardResult::Failed;
     if let Some((ErrorRecord { release, .. }, line)) =
         record.filter(is_unproven).zip(rollout.findings.uncounted.as_ref())
@@ -273,11 +280,11 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         _ => not_judged(&format!(
             "in {}, {}",
             rollout.group,
-            with_todays_names(blind_spot(cluster, group, record.is_none())?)
+            with_current_names(blind_spot(cluster, group, record.is_none())?)
         )),
     };
-    let is_clean = record.is_some_and(|it| {
-        Symptom::Unanswered.as_failures(it.release).failure_rate() <= CLEAN_SHARE
+    let is_clean = record.is_some_and(|record| {
+        Symptom::Unanswered.as_failures(record.release).failure_rate() <= CLEAN_FAILURE_SHARE_MAX
     });
     if hung > 0 {
         text += &format!(

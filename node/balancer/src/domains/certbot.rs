@@ -9,36 +9,37 @@ use baton_base::text::shorten;
 use baton_rollout::domain::Domain;
 use tokio::process::Command;
 
-use super::Pair;
+use super::CertificateFiles;
 use super::challenge::WEBROOT;
 
 /// File in which a person names another authority, an e-mail address or a key type.
-const SETTINGS: &str = "/etc/letsencrypt/cli.ini";
+const SETTINGS_FILE: &str = "/etc/letsencrypt/cli.ini";
 
 /// Log with the answers of the authority, and the bytes at its end that are read.
 const LOG: &str = "/var/log/letsencrypt/letsencrypt.log";
 const LOG_BYTES_MAX: u64 = 256 * 1024;
 
 /// Seconds that one attempt may take.
-const SECONDS_MAX: &str = "150";
+const TIMEOUT_SECONDS: &str = "150";
 
 /// Bytes of certbot's words that a message quotes.
 const QUOTED_BYTES_MAX: usize = 300;
 
 /// Returns certbot's name for the certificate of a domain. A person's own certificates keep theirs.
-pub fn name(domain: &Domain) -> String {
+pub fn certificate_name(domain: &Domain) -> String {
     format!("baton-{domain}")
 }
 
 /// Returns the files of that certificate.
-pub fn pair(domain: &Domain) -> Pair {
-    let file = |called| format!("/etc/letsencrypt/live/{}/{called}.pem", name(domain)).into();
-    Pair { chain: file("fullchain"), key: file("privkey") }
+pub fn certificate_files(domain: &Domain) -> CertificateFiles {
+    let file =
+        |stem| format!("/etc/letsencrypt/live/{}/{stem}.pem", certificate_name(domain)).into();
+    CertificateFiles { chain: file("fullchain"), key: file("privkey") }
 }
 
 /// Returns the words for the terms to which a person agrees.
 pub fn terms() -> String {
-    let settings = std::fs::read_to_string(SETTINGS).unwrap_or_default();
+    let settings = std::fs::read_to_string(SETTINGS_FILE).unwrap_or_default();
     let server = settings.lines().rev().find_map(|line| {
         let (key, value) = line.split_once(['=', ':'])?;
         (key.trim() == "server").then(|| value.trim())
@@ -51,9 +52,13 @@ pub fn terms() -> String {
 
 /// Gets the certificate of a domain, or renews it if that is due.
 pub async fn obtain(domain: &Domain) -> Result<(), String> {
-    let program = crate::program::named("certbot").ok_or("certbot is not installed")?;
+    let program = crate::binary::find("certbot").ok_or("certbot is not installed")?;
     let mut command = Command::new("timeout");
-    command.arg(SECONDS_MAX).arg(program).args(["certonly", "--non-interactive", "--agree-tos"]);
+    command.arg(TIMEOUT_SECONDS).arg(program).args([
+        "certonly",
+        "--non-interactive",
+        "--agree-tos",
+    ]);
     command.args([
         "--register-unsafely-without-email",
         "--keep-until-expiring",
@@ -63,16 +68,16 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
     ]);
     // certbot stores the hook, so nginx gets each renewal also while baton is down.
     command.args(["--deploy-hook", "systemctl try-reload-or-restart nginx"]);
-    command.args(["--cert-name", &name(domain), "--domain", domain.as_str()]);
+    command.args(["--cert-name", &certificate_name(domain), "--domain", domain.as_str()]);
     let logged = std::fs::metadata(LOG).ok();
-    let ended =
+    let output =
         command.stdin(Stdio::null()).output().await.map_err(|error| format!("certbot: {error}"))?;
-    match ended.status.code() {
+    match output.status.code() {
         Some(0) => Ok(()),
-        Some(124) => Err(format!("certbot has not ended within {SECONDS_MAX} s")),
-        _ => Err(refusal(&log_since(logged.as_ref()).unwrap_or_default()).unwrap_or_else(|| {
-            cause(&String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()))
-        })),
+        Some(124) => Err(format!("certbot has not ended within {TIMEOUT_SECONDS} s")),
+        _ => Err(acme_problem(&log_since(logged.as_ref()).unwrap_or_default()).unwrap_or_else(
+            || failure_reason(&String::from_utf8_lossy(&[output.stdout, output.stderr].concat())),
+        )),
     }
 }
 
@@ -87,13 +92,13 @@ fn log_since(before: Option<&Metadata>) -> io::Result<String> {
 }
 
 /// Returns the authority's last problem document (RFC 8555, section 6.7) in words, with the likely cure. certbot's output may lack it.
-fn refusal(log: &str) -> Option<String> {
+fn acme_problem(log: &str) -> Option<String> {
     let (kind, rest) = log.rsplit_once("\"urn:ietf:params:acme:error:")?.1.split_once('"')?;
     let detail = serde_json::Deserializer::from_str(rest.split_once("\"detail\":")?.1)
         .into_iter::<String>()
         .next()?
         .ok()?;
-    let cure = match kind {
+    let fix = match kind {
         // certbot repeats such a request.
         "badNonce" => return None,
         "connection" => ". Open tcp/80 to everybody, also in your provider's firewall",
@@ -111,13 +116,16 @@ fn refusal(log: &str) -> Option<String> {
         word.split_once(".well-known/").map_or(word, |(site, _)| site.trim_start_matches('"'))
     });
     let detail = shorten(Vec::from_iter(words).join(" ").trim_end_matches('.'), QUOTED_BYTES_MAX);
-    Some(format!("the certificate authority says \"{detail}\"{cure}"))
+    Some(format!("the certificate authority says \"{detail}\"{fix}"))
 }
 
 /// Chooses the line of certbot's output that says why it has failed.
-fn cause(output: &str) -> String {
+fn failure_reason(output: &str) -> String {
     let lines = || {
-        output.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with("Ask for help"))
+        output
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with("Ask for help"))
     };
     let line = lines().find_map(|it| it.strip_prefix("Detail: ")).or_else(|| lines().next_back());
     match line.unwrap_or("certbot has failed") {
@@ -126,10 +134,10 @@ fn cause(output: &str) -> String {
             || line.contains("Max retries")
             || line.starts_with("ValueError: Requesting") =>
         {
-            let why = line.rsplit([':', ']']).next().unwrap_or_default();
+            let reason = line.rsplit([':', ']']).next().unwrap_or_default();
             format!(
                 "certbot cannot reach the certificate authority ({})",
-                why.trim_matches([' ', '\'', ')', '('])
+                reason.trim_matches([' ', '\'', ')', '('])
             )
         }
         line => shorten(line.trim_end_matches('.'), QUOTED_BYTES_MAX),
@@ -141,27 +149,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_gives_the_reason_of_the_authority_and_a_cure() {
+    fn log_yields_the_acme_problem_and_a_fix() {
         let log = r#"{"type": "urn:ietf:params:acme:error:connection",
             "detail": "Fetching http://a.example/.well-known/acme-challenge/x7: Timeout during connect", "status": 400}"#;
-        let said = refusal(log).unwrap();
+        let message = acme_problem(log).unwrap();
         assert!(
-            said.contains("Fetching http://a.example/ Timeout during connect\". Open tcp/80"),
-            "{said}"
+            message.contains("Fetching http://a.example/ Timeout during connect\". Open tcp/80"),
+            "{message}"
         );
-        assert_eq!(refusal(&log.replace("connection", "badNonce")), None);
+        assert_eq!(acme_problem(&log.replace("connection", "badNonce")), None);
     }
 
     #[test]
-    fn the_cause_is_the_detail_of_the_authority_or_the_last_line() {
+    fn failure_reason_is_the_acme_detail_or_the_last_line() {
         let refused = "Certbot failed to authenticate some domains\n  Type:   connection\n  Detail: Timeout during connect\n\nSome challenges have failed.\n";
-        assert_eq!(cause(refused), "Timeout during connect");
+        assert_eq!(failure_reason(refused), "Timeout during connect");
         let limited = "An unexpected error occurred:\ntoo many certificates already issued.\nAsk for help or search for solutions\n";
-        assert_eq!(cause(limited), "too many certificates already issued");
+        assert_eq!(failure_reason(limited), "too many certificates already issued");
         let down =
             "An unexpected error occurred:\nValueError: Requesting ca/dir: Connection refused\n";
         assert_eq!(
-            cause(down),
+            failure_reason(down),
             "certbot cannot reach the certificate authority (Connection refused)"
         );
     }

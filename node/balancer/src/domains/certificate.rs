@@ -13,15 +13,15 @@ use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
 
-use baton_api::view::local_time;
-use baton_files::saved;
+use baton_api::view::format_local_time;
+use baton_files::text_file;
 
 /// Bytes of a file with certificates.
 pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Certificate of a site.
 #[derive(Clone, Debug)]
-pub struct Certificate {
+pub struct SiteCertificate {
     /// Time in which it is valid.
     pub validity: Validity,
     /// Checksum of the certificate with its chain.
@@ -32,31 +32,34 @@ pub struct Certificate {
     names: Vec<String>,
 }
 
-impl Certificate {
+impl SiteCertificate {
     /// Reads the first certificate of a file.
     pub fn read(path: &Path) -> Result<Self, String> {
-        let text = saved::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?;
-        Self::of(&text)
+        let text = text_file::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?;
+        Self::from_pem(&text)
     }
 
-    fn of(text: &str) -> Result<Self, String> {
+    fn from_pem(text: &str) -> Result<Self, String> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|it| it.to_string())?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)
             .map_err(|error| format!("a certificate is damaged: {error}"))?;
-        let time =
-            |it: x509_parser::time::ASN1Time| UnixTime(u64::try_from(it.timestamp()).unwrap_or(0));
+        let time = |asn1_time: x509_parser::time::ASN1Time| {
+            UnixTime(u64::try_from(asn1_time.timestamp()).unwrap_or(0))
+        };
         let alternatives = parsed.subject_alternative_name().ok().flatten();
         let names =
-            alternatives.iter().flat_map(|it| &it.value.general_names).filter_map(|it| match it {
-                GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
-                _ => None,
+            alternatives.iter().flat_map(|it| &it.value.general_names).filter_map(|general_name| {
+                match general_name {
+                    GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                    _ => None,
+                }
             });
         Ok(Self {
             validity: Validity {
                 from: time(parsed.validity().not_before),
                 until: time(parsed.validity().not_after),
             },
-            checksum: blake3::hash(String::from_iter(blocks(text, "CERTIFICATE")).as_bytes())
+            checksum: blake3::hash(String::from_iter(pem_blocks(text, "CERTIFICATE")).as_bytes())
                 .to_hex()
                 .chars()
                 .take(16)
@@ -69,23 +72,23 @@ impl Certificate {
     /// Returns whether browsers take the certificate for a domain.
     pub fn covers(&self, domain: &Domain) -> bool {
         let parent = domain.as_str().split_once('.').map(|(_, parent)| parent);
-        self.names.iter().any(|it| it == domain.as_str() || it.strip_prefix("*.") == parent)
+        self.names.iter().any(|name| name == domain.as_str() || name.strip_prefix("*.") == parent)
     }
 }
 
 /// Certificate that a person has given, with its chain and its key, as nginx reads them from one file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bundle(String);
+pub struct CertificateBundle(String);
 
-impl fmt::Debug for Bundle {
+impl fmt::Debug for CertificateBundle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Bundle(..)")
     }
 }
 
-impl Bundle {
+impl CertificateBundle {
     /// Takes the certificates and the key from a text that has them in any order, with any other lines between them.
-    pub fn of(text: &str) -> Result<Self, String> {
+    pub fn from_pem(text: &str) -> Result<Self, String> {
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| match text.contains("ENCRYPTED") {
             true => "the key has a password, with which nginx cannot start. To remove it: openssl pkey -in KEY -out NEW",
             false => "there is no private key in PEM. Name both files: --certificate fullchain.pem,privkey.pem",
@@ -94,12 +97,12 @@ impl Bundle {
         let key = key.map_err(
             |_| "the key is neither RSA with 2048 to 4096 bits, nor ECDSA with P-256 or P-384",
         )?;
-        let (mut own, mut chain) = (None, Vec::new());
-        for block in blocks(text, "CERTIFICATE") {
+        let (mut leaf, mut chain) = (None, Vec::new());
+        for block in pem_blocks(text, "CERTIFICATE") {
             let der = CertificateDer::from_pem_slice(block.as_bytes())
                 .map_err(|error| format!("a certificate is damaged: {error}"))?;
             match CertifiedKey::new(vec![der], key.clone()).keys_match() {
-                Ok(()) if own.is_none() => own = Some(block),
+                Ok(()) if leaf.is_none() => leaf = Some(block),
                 Ok(()) => {}
                 Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
                     return Err("the key cannot be compared with a certificate".to_owned());
@@ -107,12 +110,16 @@ impl Bundle {
                 Err(_) => chain.push(block),
             }
         }
-        let own = own.ok_or(match chain.is_empty() {
+        let leaf = leaf.ok_or(match chain.is_empty() {
             true => "there is no certificate in PEM. Name both files: --certificate fullchain.pem,privkey.pem",
             false => "the key does not belong to the certificate",
         })?;
         Ok(Self(
-            [own].into_iter().chain(chain).chain(blocks(text, "PRIVATE KEY").take(1)).collect(),
+            [leaf]
+                .into_iter()
+                .chain(chain)
+                .chain(pem_blocks(text, "PRIVATE KEY").take(1))
+                .collect(),
         ))
     }
 
@@ -122,20 +129,20 @@ impl Bundle {
     }
 
     /// Returns whether the certificate has an issuer, and no chain.
-    pub fn lacks_chain(&self) -> bool {
-        blocks(&self.0, "CERTIFICATE").count() == 1
-            && Certificate::of(&self.0).is_ok_and(|it| it.has_issuer)
+    pub fn is_missing_chain(&self) -> bool {
+        pem_blocks(&self.0, "CERTIFICATE").count() == 1
+            && SiteCertificate::from_pem(&self.0).is_ok_and(|it| it.has_issuer)
     }
 
     /// Refuses a certificate that browsers would refuse for one of these domains. Returns its end.
     pub fn check(&self, domains: &[Domain], now: UnixTime) -> Result<UnixTime, String> {
-        let certificate = Certificate::of(&self.0)?;
+        let certificate = SiteCertificate::from_pem(&self.0)?;
         let Validity { from, until } = certificate.validity;
         if !(from..until).contains(&now) {
             return Err(format!(
                 "the certificate is valid only from {} to {}",
-                local_time(from.0),
-                local_time(until.0)
+                format_local_time(from.0),
+                format_local_time(until.0)
             ));
         }
         match domains.iter().find(|it| !certificate.covers(it)) {
@@ -152,7 +159,7 @@ impl Bundle {
 }
 
 /// Returns the blocks of PEM whose label ends in `label`, each with clean lines.
-fn blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
+fn pem_blocks(text: &str, label: &str) -> impl Iterator<Item = String> {
     text.split("-----BEGIN ").skip(1).filter_map(move |rest| {
         let (name, rest) = rest.split_once("-----").filter(|(name, _)| name.ends_with(label))?;
         let lines = rest.split_once("-----END ")?.0.split_whitespace().map(|it| format!("{it}\n"));
@@ -173,36 +180,36 @@ mod tests {
         (made.cert.pem(), made.key_pair.serialize_pem())
     }
 
-    fn check(bundle: &Bundle, domain: &str) -> Result<UnixTime, String> {
+    fn check(bundle: &CertificateBundle, domain: &str) -> Result<UnixTime, String> {
         bundle.check(&[domain.parse().unwrap()], UnixTime(1_800_000_000))
     }
 
     #[test]
     fn files_in_any_order_and_with_any_line_ends_give_the_same_bundle() {
-        let ((own, key), (issuer, _)) = (issue(&["shop.example"]), issue(&["ca.example"]));
-        let clean = Bundle::of(&format!("{own}{issuer}{key}")).unwrap();
+        let ((leaf, key), (issuer, _)) = (issue(&["shop.example"]), issue(&["ca.example"]));
+        let clean = CertificateBundle::from_pem(&format!("{leaf}{issuer}{key}")).unwrap();
         let saved =
-            format!("Bag Attributes\n{key}\n{issuer}subject=x\n{own}{own}").replace('\n', "\r\n");
-        assert_eq!(Bundle::of(&saved).unwrap().text(), clean.text());
+            format!("Bag Attributes\n{key}\n{issuer}subject=x\n{leaf}{leaf}").replace('\n', "\r\n");
+        assert_eq!(CertificateBundle::from_pem(&saved).unwrap().text(), clean.text());
         assert!(check(&clean, "shop.example").is_ok());
     }
 
     #[test]
-    fn a_missing_or_foreign_key_is_named() {
-        let ((own, key), (_, other)) = (issue(&["shop.example"]), issue(&["shop.example"]));
-        for (text, words) in [
-            (own.clone(), "no private key"),
+    fn missing_or_mismatched_key_is_reported() {
+        let ((leaf, key), (_, other)) = (issue(&["shop.example"]), issue(&["shop.example"]));
+        for (text, message) in [
+            (leaf.clone(), "no private key"),
             (key, "no certificate"),
-            (own + &other, "does not belong"),
+            (leaf + &other, "does not belong"),
         ] {
-            assert!(Bundle::of(&text).unwrap_err().contains(words), "{words}");
+            assert!(CertificateBundle::from_pem(&text).unwrap_err().contains(message), "{message}");
         }
     }
 
     #[test]
     fn a_wildcard_stands_for_one_label() {
-        let (own, key) = issue(&["*.Shop.example"]);
-        let bundle = Bundle::of(&(own + &key)).unwrap();
+        let (leaf, key) = issue(&["*.Shop.example"]);
+        let bundle = CertificateBundle::from_pem(&(leaf + &key)).unwrap();
         assert!(check(&bundle, "www.shop.example").is_ok());
         assert!(check(&bundle, "shop.example").unwrap_err().contains("is for *.shop.example"));
         assert!(check(&bundle, "a.b.shop.example").is_err());

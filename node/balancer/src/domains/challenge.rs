@@ -13,61 +13,64 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use baton_api::http_client;
-use baton_files::access::{Access, temporary_file};
+use baton_files::access::{FileAccess, temporary_file};
 
 /// Directory from which nginx serves the answers. SELinux lets it read below `/var/www`.
 pub const WEBROOT: &str = "/var/www/baton-challenges";
 
 /// Path of the answers, in that directory and in a request.
-pub const PATH: &str = ".well-known/acme-challenge";
+pub const CHALLENGE_PATH: &str = ".well-known/acme-challenge";
 
 /// Time for a lookup, and for an answer.
-const WITHIN: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Addresses of a domain that are tried.
 const ADDRESSES_MAX: usize = 16;
 
 /// Returns where a domain leads, with the address that decides this.
-pub async fn lead_of(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
-    let directory = Path::new(WEBROOT).join(PATH);
-    Access::Public.directory(&directory)?;
+pub async fn probe_domain(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
+    let directory = Path::new(WEBROOT).join(CHALLENGE_PATH);
+    FileAccess::Public.ensure_directory(&directory)?;
     let mut file = temporary_file(&directory, "baton-")?;
     let name = file.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
     let expected = format!("{name} is here");
     file.write_all(expected.as_bytes())?;
-    file.as_file().set_permissions(std::fs::Permissions::from_mode(Access::Public.file_mode()))?;
+    file.as_file()
+        .set_permissions(std::fs::Permissions::from_mode(FileAccess::Public.file_mode()))?;
 
-    let found = timeout(WITHIN, tokio::net::lookup_host((domain.as_str(), 80))).await;
+    let found = timeout(PROBE_TIMEOUT, tokio::net::lookup_host((domain.as_str(), 80))).await;
     let addresses = found.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
-    let tries = addresses.map(async |address| {
-        let lead = match timeout(WITHIN, fetch(domain, address, &name)).await {
+    let probes = addresses.map(async |address| {
+        let target = match timeout(PROBE_TIMEOUT, fetch(domain, address, &name)).await {
             Ok(Some(text)) if text == expected => DomainTarget::Here,
             Ok(Some(_)) => DomainTarget::Elsewhere,
             Ok(None) | Err(_) => DomainTarget::Unreachable,
         };
-        (lead, Some(address.ip()))
+        (target, Some(address.ip()))
     });
-    Ok(join_all(tries).await.into_iter().max().unwrap_or((DomainTarget::Nowhere, None)))
+    Ok(join_all(probes).await.into_iter().max().unwrap_or((DomainTarget::Nowhere, None)))
 }
 
 /// Returns the body of any answer; `None` if there is none.
 async fn fetch(domain: &Domain, address: SocketAddr, name: &str) -> Option<String> {
     let client =
         http_client::builder().ok()?.no_proxy().resolve(domain.as_str(), address).build().ok()?;
-    let answer = client.get(format!("http://{domain}/{PATH}/{name}")).send().await.ok()?;
-    Some(http_client::text(answer).await.unwrap_or_default())
+    let response =
+        client.get(format!("http://{domain}/{CHALLENGE_PATH}/{name}")).send().await.ok()?;
+    Some(http_client::read_text(response).await.unwrap_or_default())
 }
 
 /// Returns the address by which others most likely know this machine.
-pub fn own_address() -> Option<IpAddr> {
-    let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
-    let own = own.filter(|it| !it.is_loopback() && !it.is_link_local()).map(|it| it.ip());
-    own.min_by_key(|it| (it.is_ipv6(), is_private(*it)))
+pub fn likely_public_address() -> Option<IpAddr> {
+    let candidates = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let candidates =
+        candidates.filter(|it| !it.is_loopback() && !it.is_link_local()).map(|it| it.ip());
+    candidates.min_by_key(|it| (it.is_ipv6(), is_private(*it)))
 }
 
 /// Returns the record of DNS that would lead a domain here.
-pub fn record(domain: &Domain) -> String {
-    match own_address() {
+pub fn dns_record(domain: &Domain) -> String {
+    match likely_public_address() {
         Some(ip) if is_private(ip) => {
             format!("{domain} A {ip} (behind NAT, the public address that leads there)")
         }

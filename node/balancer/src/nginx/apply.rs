@@ -7,31 +7,35 @@ use baton_base::id::GroupName;
 use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_rollout::agent::server_list::ServerList;
 
-use super::contract::Sources;
-use super::files::{Files, Places, agent_in, own_upstream, servers_in};
-use super::group::Group;
-use super::layout::{self, Layout};
-use super::probe::Lanes;
-use super::program::{self, Program};
-use super::review::Review;
-use super::steering::test_or_renew;
-use super::syntax::{self, Directive, Texts};
-use super::takeover::{self, Member, Takeover};
-use super::workers::Workers;
-use crate::configuration::handover::list_of;
-use crate::configuration::mandate::{self, Mandate};
-use crate::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
-use crate::domains::{Grant, Site, own_lines};
-use crate::reach;
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
+use super::binary::{self, NginxBinary};
+use super::controller::test_or_regenerate;
+use super::files::{
+    GroupFiles, GroupPaths, first_agent_address, generated_upstream_name, parse_servers,
+};
+use super::group::NginxGroup;
+use super::layout::{self, GroupLayout};
+use super::lint::ConfigLinter;
+use super::probe::UpstreamStates;
+use super::site_template::FileSources;
+use super::syntax::{self, ConfigFiles, Directive};
+use super::takeover::{self, MemberLine, UpstreamTakeover};
+use super::workers::NginxWorkers;
+use crate::address_probe;
+use crate::domains::{ManagedSite, SiteGrant, own_lines};
+use crate::haproxy_config::handover::server_list_from_view;
+use crate::haproxy_config::managed_upstream::{self, ManagedUpstream};
+use crate::haproxy_config::{
+    self, BalancerApplyReport, HostResolver, node_setup, resolver, resolver_with_nodes,
+};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
 use baton_api::view::{BalancerView, NodeView};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::config::{self, BalancerKind};
-use baton_host::nginx::own_lines::OwnLines;
+use baton_host::nginx::custom_directives::CustomDirectives;
 
 /// Wishes of a person.
-pub struct Request {
+pub struct NginxRequest {
     /// Group whose servers nginx is to have.
     pub group: GroupName,
     /// Upstream that is to be taken over.
@@ -43,11 +47,11 @@ pub struct Request {
 }
 
 /// Change that has not been made yet.
-struct Change {
-    program: Program,
-    texts: Texts,
+struct PlannedChange {
+    binary: NginxBinary,
+    texts: ConfigFiles,
     view: BalancerView,
-    mandate: Mandate,
+    managed: ManagedUpstream,
     /// Files that differ, with their old and new texts.
     files: Vec<(PathBuf, String, String)>,
     /// Texts to write, in their order.
@@ -56,11 +60,11 @@ struct Change {
 }
 
 /// Returns how [`apply`] would change the files of nginx.
-pub async fn difference(caller: &Caller, request: &Request) -> Result<String, Failed> {
-    let Change { files, warnings, .. } = Change::of(caller, request).await?;
-    warnings.iter().for_each(|warning| caller.console.warn(&format!("warning: {warning}")));
+pub async fn diff(context: &ClientContext, request: &NginxRequest) -> Result<String, CommandError> {
+    let PlannedChange { files, warnings, .. } = PlannedChange::plan(context, request).await?;
+    warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
     let lines = |(path, old, new): &(PathBuf, String, String)| {
-        format!("{}:\n{}", path.display(), configuration::files::difference(old, new))
+        format!("{}:\n{}", path.display(), haproxy_config::files::diff(old, new))
     };
     Ok(if files.is_empty() {
         "no change".to_owned()
@@ -70,69 +74,82 @@ pub async fn difference(caller: &Caller, request: &Request) -> Result<String, Fa
 }
 
 /// Writes the files, lets nginx load them, and lets the node steer nginx.
-pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed> {
-    let (group, data_dir, places) = (&request.group, &caller.data_dir, Places::of(&request.group));
-    let unstored = |error| Failed::error(format!("{}: {error}", data_dir.display()));
-    let is_renewed = renew(caller, group).await?;
-    let lock = mandate::lock(data_dir).map_err(unstored)?;
-    let Change { program, texts, view, mandate, files, steps, mut warnings } =
-        Change::of(caller, request).await?;
-    if view.balancer.is_none() && !reader::can_let_node_read(caller) {
-        return Err(Failed::refused(format!(
+pub async fn apply(
+    context: &ClientContext,
+    request: &NginxRequest,
+) -> Result<BalancerApplyReport, CommandError> {
+    let (group, data_dir, paths) =
+        (&request.group, &context.data_dir, GroupPaths::for_group(&request.group));
+    let store_error = |error| CommandError::error(format!("{}: {error}", data_dir.display()));
+    let was_regenerated = regenerate_if_rejected(context, group).await?;
+    let lock = managed_upstream::lock(data_dir).map_err(store_error)?;
+    let PlannedChange {
+        binary: program,
+        texts,
+        view,
+        managed: mandate,
+        files,
+        steps,
+        mut warnings,
+    } = PlannedChange::plan(context, request).await?;
+    if view.balancer.is_none() && !node_setup::can_configure_node(context) {
+        return Err(CommandError::refused(format!(
             "only the node can drain servers in nginx. Write nginx = [\"{group}\"] under [balancer] in its configuration, restart it, and \
              repeat this command. Nothing was changed"
         )));
     }
-    let workers = Workers::find(&program.pid_file(&texts));
-    let done = if is_renewed {
+    let workers = NginxWorkers::find(&program.pid_file(&texts));
+    let done = if was_regenerated {
         "It has written its files anew, so that nginx can start"
     } else {
         "Nothing was changed"
     };
-    let workers = workers
-        .map_err(|why| Failed::refused(format!("{why}, and baton does not start it. {done}")))?;
-    Access::Public
-        .directory(places.log.with_file_name(""))
-        .map_err(|error| Failed::error(format!("{}: {error}", places.log.display())))?;
-    let is_read = |texts: &Texts| {
-        match texts.iter().any(|(file, _)| *file == places.http) {
+    let workers = workers.map_err(|reason| {
+        CommandError::refused(format!("{reason}, and baton does not start it. {done}"))
+    })?;
+    FileAccess::Public
+        .ensure_directory(paths.log.with_file_name(""))
+        .map_err(|error| CommandError::error(format!("{}: {error}", paths.log.display())))?;
+    let is_read = |texts: &ConfigFiles| {
+        match texts.iter().any(|(file, _)| *file == paths.http) {
         true => Ok(()),
         false => Err("nginx does not read baton's file. Add to the beginning of its block http: include /etc/nginx/conf.d/*.conf;".to_owned()),
     }
     };
-    let changed = is_renewed || !files.is_empty();
+    let changed = was_regenerated || !files.is_empty();
     let texts = program
-        .change(&steps, is_read)
-        .map_err(|why| Failed::refused(format!("{why}\nNothing was changed")))?;
-    mandate.store(data_dir, group).map_err(unstored)?;
+        .apply(&steps, is_read)
+        .map_err(|reason| CommandError::refused(format!("{reason}\nNothing was changed")))?;
+    mandate.store(data_dir, group).map_err(store_error)?;
     if changed {
-        workers.reload().await.map_err(Failed::error)?;
+        workers.reload().await.map_err(CommandError::error)?;
     }
     drop(lock);
-    reader::let_node_read(caller, |text| config::edit::with_nginx(text, group)).await?;
-    reader::wait_until_seen(&caller.client, &view).await?;
-    reader::wait_until_reported(&caller.client, group).await?;
+    node_setup::configure_node(context, |text| config::edit::with_nginx(text, group)).await?;
+    node_setup::wait_until_seen(&context.client, &view).await?;
+    node_setup::wait_until_reported(&context.client, group).await?;
 
-    let (config, default_log) = (&syntax::read(&texts), program.default_log());
-    let (layout, list) = (&Layout::of(config, &places, default_log), &mandate.list);
+    let (config, default_log) = (&syntax::parse(&texts), program.default_log());
+    let (layout, list) = (&GroupLayout::from_config(config, &paths, default_log), &mandate.list);
     let has_cookie = !request.no_cookie && program.can_set_cookies();
-    let lookup = &lookup_among(&caller.client.nodes().await?);
-    let review = Review { config, places: &places, layout, list, lookup, default_log, has_cookie };
-    let first_step = layout.upstream.as_ref().map(|upstream| review.first_step(upstream));
+    let lookup = &resolver_with_nodes(&context.client.nodes().await?);
+    let review =
+        ConfigLinter { config, paths: &paths, layout, list, lookup, default_log, has_cookie };
+    let first_step = layout.upstream.as_ref().map(|upstream| review.unused_upstream_hint(upstream));
     let backend = mandate.backend;
-    let mut words = format!(
+    let mut message = format!(
         "nginx has the servers of {group} in the upstream {backend}, and this node keeps them up to date"
     );
-    for remark in review.remarks() {
-        let is_first_step = first_step.as_ref() == Some(&remark);
-        let BalancerConfigWarning { effect, problem, fix } = remark;
+    for config_warning in review.warnings() {
+        let is_first_step = first_step.as_ref() == Some(&config_warning);
+        let BalancerConfigWarning { effect, problem, fix } = config_warning;
         match effect {
             // A first step is no warning.
             ConfigImpact::Unused if view.is_http2 => {
-                words +=
+                message +=
                     &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
             }
-            ConfigImpact::Unused if is_first_step => words += &format!("\nnext, {fix}"),
+            ConfigImpact::Unused if is_first_step => message += &format!("\nnext, {fix}"),
             _ if effect == ConfigImpact::Unused
                 || effect.matters(view.has_process, view.strategy) =>
             {
@@ -141,119 +158,127 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
             _ => {}
         }
     }
-    words.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
-    Ok(Applied { backend, changed, used: layout.is_used, warnings, words })
+    message.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
+    Ok(BalancerApplyReport { backend, changed, used: layout.is_used, warnings, message })
 }
 
 /// Writes baton's files anew if nginx refuses its configuration, and accepts it then. Returns whether that was so.
-async fn renew(caller: &Caller, name: &GroupName) -> Result<bool, Failed> {
-    let program = Program::find().map_err(Failed::refused)?;
-    if program.test().is_ok() {
+async fn regenerate_if_rejected(
+    context: &ClientContext,
+    name: &GroupName,
+) -> Result<bool, CommandError> {
+    let binary = NginxBinary::find().map_err(CommandError::refused)?;
+    if binary.test().is_ok() {
         return Ok(false);
     }
-    let mut group = Group::new(name);
-    group.ask(&caller.data_dir).await;
-    test_or_renew(&program, &[group], &caller.data_dir).map(|_| true).map_err(Failed::refused)
+    let mut group = NginxGroup::new(name);
+    group.probe_servers(&context.data_dir).await;
+    test_or_regenerate(&binary, &[group], &context.data_dir)
+        .map(|_| true)
+        .map_err(CommandError::refused)
 }
 
-impl Change {
-    async fn of(caller: &Caller, request: &Request) -> Result<Self, Failed> {
-        let (group, places) = (&request.group, Places::of(&request.group));
+impl PlannedChange {
+    async fn plan(context: &ClientContext, request: &NginxRequest) -> Result<Self, CommandError> {
+        let (group, paths) = (&request.group, GroupPaths::for_group(&request.group));
         let (mut view, nodes) =
-            (caller.client.balancer(group).await?, caller.client.nodes().await?);
-        reader::check_kind(&view, BalancerKind::Nginx)?;
-        let program = Program::find().map_err(Failed::refused)?;
-        let texts = program.test().map_err(Failed::refused)?;
-        let config = syntax::read(&texts);
-        let mut layout = Layout::of(&config, &places, program.default_log());
+            (context.client.balancer(group).await?, context.client.nodes().await?);
+        node_setup::check_kind(&view, BalancerKind::Nginx)?;
+        let binary = NginxBinary::find().map_err(CommandError::refused)?;
+        let texts = binary.test().map_err(CommandError::refused)?;
+        let config = syntax::parse(&texts);
+        let mut layout = GroupLayout::from_config(&config, &paths, binary.default_log());
         let text_of = |path: &PathBuf| {
-            program::read(path).map(Option::unwrap_or_default).map_err(Failed::error)
+            binary::read(path).map(Option::unwrap_or_default).map_err(CommandError::error)
         };
-        let (announced, among) = (list_of(&view, &nodes), lookup_among(&nodes));
-        let grant = Grant::load(group).map_err(Failed::error)?;
-        let theirs = match grant.as_ref().is_some_and(|it| it.behind.is_some()) {
+        let (announced, node_resolver) =
+            (server_list_from_view(&view, &nodes), resolver_with_nodes(&nodes));
+        let grant = SiteGrant::load(group).map_err(CommandError::error)?;
+        let custom = match grant.as_ref().is_some_and(|it| it.behind.is_some()) {
             true => None,
-            false => {
-                choose(&config, &layout, request, &announced, &among).map_err(Failed::refused)?
-            }
+            false => choose_upstream(&config, &layout, request, &announced, &node_resolver)
+                .map_err(CommandError::refused)?,
         };
-        let members =
-            theirs.map(|it| takeover::members(it, &announced, &among)).unwrap_or_default();
-        let on_disk = servers_in(&text_of(&places.servers)?);
-        let mut lanes = Lanes::resumed(&on_disk);
-        readdress(&mut view, &nodes, &members, &mut lanes).await;
-        let list = list_of(&view, &nodes);
-        check_list(&view, &list).map_err(Failed::refused)?;
-        let earlier = Mandate::load(&caller.data_dir, group).ok().flatten();
+        let members = custom
+            .map(|upstream| takeover::members(upstream, &announced, &node_resolver))
+            .unwrap_or_default();
+        let on_disk = parse_servers(&text_of(&paths.servers)?);
+        let mut states = UpstreamStates::from_servers(&on_disk);
+        choose_addresses(&mut view, &nodes, &members, &mut states).await;
+        let list = server_list_from_view(&view, &nodes);
+        check_list(&view, &list).map_err(CommandError::refused)?;
+        let earlier = ManagedUpstream::load(&context.data_dir, group).ok().flatten();
         let is_shared =
             earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
-        let maintenance = earlier.as_ref().and_then(|mandate| mandate.maintenance);
+        let maintenance = earlier.as_ref().and_then(|managed| managed.maintenance);
         let site = earlier.as_ref().and_then(|it| it.site.clone());
         let site = match grant {
             Some(grant) => {
-                Some(site.unwrap_or_else(|| Site::empty(&grant)).following(group, &grant))
+                Some(site.unwrap_or_else(|| ManagedSite::empty(&grant)).with_grant(group, &grant))
             }
             None => site,
         };
-        lanes.ask(group, &list, is_shared).await;
+        states.probe_all(group, &list, is_shared).await;
 
         let (mut backend, mut file, mut takeover) =
-            (own_upstream(group), places.http.clone(), Takeover::default());
+            (generated_upstream_name(group), paths.http.clone(), UpstreamTakeover::default());
         if let Some(known) = &layout.upstream {
             backend.clone_from(known);
             (takeover.server_options, takeover.shares) =
                 earlier.map(|it| (it.server_options, it.shares)).unwrap_or_default();
-        } else if let Some(upstream) = theirs {
-            if lanes.wanted().values().all(|(_, weight)| weight.is_none()) {
-                return Err(Failed::refused(format!(
+        } else if let Some(upstream) = custom {
+            if states.desired().values().all(|(_, weight)| weight.is_none()) {
+                return Err(CommandError::refused(format!(
                     "no server of {group} says that its service is ready, so the upstream {} would serve nobody. Adopt or deploy the \
                      service first. Nothing was changed",
                     upstream.word(1)
                 )));
             }
-            takeover = takeover::of(&texts, upstream, &members, &places.servers);
+            takeover = takeover::plan(&texts, upstream, &members, &paths.servers);
             (backend, file) = (upstream.word(1).to_owned(), upstream.file.to_owned());
-            layout.method = layout::method(upstream).map(|it| it.word(0).to_owned());
+            layout.method = layout::balancing_method(upstream).map(|it| it.word(0).to_owned());
         }
-        let Takeover { files: mut theirs, server_options, shares, warnings } = takeover;
-        let own = Files {
+        let UpstreamTakeover { files: mut custom, server_options, shares, warnings } = takeover;
+        let generated = GroupFiles {
             group,
             upstream: &backend,
             server_options: &server_options,
             shares: &shares,
-            is_closed: maintenance.is_some(),
-            has_cookie: !request.no_cookie && program.can_set_cookies(),
+            in_maintenance: maintenance.is_some(),
+            has_cookie: !request.no_cookie && binary.can_set_cookies(),
             layout: &layout,
-            servers: &lanes.for_disk(&on_disk),
+            servers: &states.for_disk(&on_disk),
             site: site.as_ref(),
-            health: super::Health { agent: agent_in(&list), is_withdrawn: false },
-            own: &OwnLines::read(&own_lines(group)),
-            sources: &Sources::new(),
+            health: super::HealthSource { agent: first_agent_address(&list), is_drained: false },
+            custom: &CustomDirectives::read(&own_lines(group)),
+            sources: &FileSources::new(),
         };
         if request.edits_sites {
-            let next = overlaid(texts.clone(), [own.all(), theirs.clone()].concat());
-            let (config, default_log) = (&syntax::read(&next), program.default_log());
-            let (layout, has_cookie) = (&Layout::of(config, &places, default_log), own.has_cookie);
-            let review = Review {
+            let next = overlay(texts.clone(), [generated.render_all(), custom.clone()].concat());
+            let (config, default_log) = (&syntax::parse(&next), binary.default_log());
+            let (layout, has_cookie) =
+                (&GroupLayout::from_config(config, &paths, default_log), generated.has_cookie);
+            let review = ConfigLinter {
                 config,
-                places: &places,
+                paths: &paths,
                 layout,
                 list: &list,
-                lookup: &among,
+                lookup: &node_resolver,
                 default_log,
                 has_cookie,
             };
-            theirs = overlaid(theirs, super::includes::edited(&next, &review.missing_includes()));
+            custom =
+                overlay(custom, super::includes::apply_edits(&next, &review.missing_includes()));
         }
         let mut files = Vec::new();
-        for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {
+        for (path, new) in generated.render_all().into_iter().chain(custom.iter().cloned()) {
             let old = text_of(&path)?;
             files.extend((old != new).then_some((path, old, new)));
         }
-        let steps = [own.steps(&text_of(&places.http)?), theirs].concat();
+        let steps = [generated.write_steps(&text_of(&paths.http)?), custom].concat();
         let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
         ports.dedup();
-        let mandate = Mandate {
+        let managed = ManagedUpstream {
             balancer: BalancerKind::Nginx,
             server_options,
             shares,
@@ -271,12 +296,12 @@ impl Change {
             untried_ports: Default::default(),
             problems: Vec::new(),
         };
-        Ok(Self { program, texts, view, mandate, files, steps, warnings })
+        Ok(Self { binary, texts, view, managed, files, steps, warnings })
     }
 }
 
 /// Returns the files after these changes.
-fn overlaid(mut texts: Texts, changes: Texts) -> Texts {
+fn overlay(mut texts: ConfigFiles, changes: ConfigFiles) -> ConfigFiles {
     for (file, text) in changes {
         match texts.iter_mut().find(|(known, _)| *known == file) {
             Some((_, old)) => *old = text,
@@ -287,25 +312,26 @@ fn overlaid(mut texts: Texts, changes: Texts) -> Texts {
 }
 
 /// Gives each server the address at which this machine reaches it. The one in a person's upstream stays if it works.
-async fn readdress(
+async fn choose_addresses(
     view: &mut BalancerView,
     nodes: &[NodeView],
-    members: &[Member<'_>],
-    lanes: &mut Lanes,
+    members: &[MemberLine<'_>],
+    states: &mut UpstreamStates,
 ) {
-    let (lookup, listed) = (lookup(), reach::in_view(view));
-    let place = |member: &Member<'_>| {
-        let (host, port) = takeover::parts(member.line.word(1))?;
+    let (lookup, listed) = (resolver(), address_probe::hosts_in_use(view));
+    let address_of = |member: &MemberLine<'_>| {
+        let (host, port) = takeover::split_address(member.line.word(1))?;
         Some((member.name.clone(), SocketAddr::new(*lookup(host).first()?, port)))
     };
-    let places = Vec::from_iter(members.iter().filter_map(place));
-    let has = |name: &str, host: &str| {
-        let mut own = places.iter().filter(|(server, _)| server.name.as_str() == name);
+    let addresses = Vec::from_iter(members.iter().filter_map(address_of));
+    let is_in_use = |name: &str, host: &str| {
+        let mut candidates = addresses.iter().filter(|(server, _)| server.name.as_str() == name);
         listed(name, host)
-            || own.any(|(_, at)| lookup(host.trim_matches(['[', ']'])).first() == Some(&at.ip()))
+            || candidates
+                .any(|(_, at)| lookup(host.trim_matches(['[', ']'])).first() == Some(&at.ip()))
     };
-    reach::readdress(view, nodes, has).await;
-    places.into_iter().for_each(|(name, at)| lanes.begin_at(name, at));
+    address_probe::choose_addresses(view, nodes, is_in_use).await;
+    addresses.into_iter().for_each(|(name, at)| states.insert_at(name, at));
 }
 
 /// Refuses a group with a server that nginx could not reach, or that could not be drained.
@@ -326,12 +352,12 @@ fn check_list(view: &BalancerView, list: &ServerList) -> Result<(), String> {
 }
 
 /// Returns the upstream that is to be taken over, if there is one.
-fn choose<'a>(
+fn choose_upstream<'a>(
     config: &'a Directive<'a>,
-    layout: &Layout,
-    request: &Request,
+    layout: &GroupLayout,
+    request: &NginxRequest,
     list: &ServerList,
-    lookup: Lookup<'_>,
+    lookup: HostResolver<'_>,
 ) -> Result<Option<&'a Directive<'a>>, String> {
     if let Some(known) = &layout.upstream {
         return match request.upstream.as_ref().is_some_and(|it| it != known) {
@@ -341,17 +367,16 @@ fn choose<'a>(
             false => Ok(None),
         };
     }
-    let mut upstreams = config.all("http").flat_map(|it| it.all("upstream"));
+    let mut upstreams = config.children_named("http").flat_map(|it| it.children_named("upstream"));
     if let Some(name) = &request.upstream {
         return upstreams
             .find(|it| it.word(1) == name)
             .map(Some)
             .ok_or_else(|| format!("nginx has no upstream {name}"));
     }
-    match Vec::from_iter(
-        upstreams
-            .filter(|it| takeover::is_free(it) && !takeover::members(it, list, lookup).is_empty()),
-    )[..]
+    match Vec::from_iter(upstreams.filter(|upstream| {
+        takeover::is_unmanaged(upstream) && !takeover::members(upstream, list, lookup).is_empty()
+    }))[..]
     {
         [] => Ok(None),
         [only] => Ok(Some(only)),

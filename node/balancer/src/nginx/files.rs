@@ -11,50 +11,50 @@ use baton_rollout::cluster::canary::Weight;
 use baton_rollout::external_balancer::ExternalBalancer;
 use baton_rollout::slot::{ServerName, Slot};
 
-use super::contract::{Contract, Sources};
-use super::layout::Layout;
+use super::layout::GroupLayout;
+use super::site_template::{FileSources, SiteTemplate};
 use super::syntax::Directive;
-use super::{behind, site};
-use crate::domains::Site;
-use baton_host::nginx::own_lines::OwnLines;
-pub(super) use baton_host::nginx::{HEAD, is_batons};
-use baton_host::site::Edition;
+use super::{external_balancer, site};
+use crate::domains::ManagedSite;
+use baton_host::nginx::custom_directives::CustomDirectives;
+pub(super) use baton_host::nginx::{MANAGED_HEADER, is_managed};
+use baton_host::site::SiteEdition;
 
 /// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`,
 /// and 0.5 skips the fourth field, which also tells whether the answer sets a cookie, and who has answered a visit.
 const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time;$@_sets;$@_visited|$status|$proxy_host|$request_method $@_path";
 
 /// Header that the include for a whole location sets.
-pub(super) struct Header {
+pub(super) struct ProxyHeader {
     pub(super) name: &'static str,
     /// Value, with `@` for the beginning of the group's variables.
     value: &'static str,
     /// Values that mean the same to a service. The first one is what baton advises.
-    pub(super) alike: &'static [&'static str],
+    pub(super) equivalents: &'static [&'static str],
 }
 
-const HOSTS: &[&str] = &["$http_host", "$host", "$host:$server_port"];
+const HOST_VALUES: &[&str] = &["$http_host", "$host", "$host:$server_port"];
 
-pub(super) const HEADERS: [Header; 7] = [
-    Header { name: "Host", value: "$host$@_port", alike: HOSTS },
-    Header { name: "X-Forwarded-Host", value: "$host$@_port", alike: HOSTS },
-    Header { name: "X-Forwarded-Proto", value: "$scheme", alike: &["$scheme"] },
-    Header {
+pub(super) const HEADERS: [ProxyHeader; 7] = [
+    ProxyHeader { name: "Host", value: "$host$@_port", equivalents: HOST_VALUES },
+    ProxyHeader { name: "X-Forwarded-Host", value: "$host$@_port", equivalents: HOST_VALUES },
+    ProxyHeader { name: "X-Forwarded-Proto", value: "$scheme", equivalents: &["$scheme"] },
+    ProxyHeader {
         name: "X-Forwarded-For",
         value: "$proxy_add_x_forwarded_for",
-        alike: &["$proxy_add_x_forwarded_for"],
+        equivalents: &["$proxy_add_x_forwarded_for"],
     },
-    Header { name: "X-Real-IP", value: "$remote_addr", alike: &["$remote_addr"] },
-    Header { name: "Upgrade", value: "$http_upgrade", alike: &["$http_upgrade"] },
-    Header {
+    ProxyHeader { name: "X-Real-IP", value: "$remote_addr", equivalents: &["$remote_addr"] },
+    ProxyHeader { name: "Upgrade", value: "$http_upgrade", equivalents: &["$http_upgrade"] },
+    ProxyHeader {
         name: "Connection",
         value: "$@_upgrade",
-        alike: &["$http_connection", "$connection_upgrade", "upgrade", "Upgrade", ""],
+        equivalents: &["$http_connection", "$connection_upgrade", "upgrade", "Upgrade", ""],
     },
 ];
 
 /// Paths of a group's files.
-pub(super) struct Places {
+pub(super) struct GroupPaths {
     /// File for the block `http`. Its name sorts before the sites, which need its format of the log.
     pub(super) http: PathBuf,
     /// File that an upstream includes.
@@ -64,7 +64,7 @@ pub(super) struct Places {
     /// File with the same for the location of baton's own site.
     pub(super) proxy: PathBuf,
     /// File with baton's log alone, which a block includes beside its own.
-    pub(super) count: PathBuf,
+    pub(super) log_include: PathBuf,
     /// File with the cookie for canaries alone.
     pub(super) cookie: PathBuf,
     /// File that closes a location during a maintenance, and is empty otherwise.
@@ -75,14 +75,14 @@ pub(super) struct Places {
     pub(super) log: PathBuf,
 }
 
-impl Places {
-    pub(super) fn of(group: &GroupName) -> Self {
+impl GroupPaths {
+    pub(super) fn for_group(group: &GroupName) -> Self {
         Self {
             http: format!("/etc/nginx/conf.d/00-baton-{group}.conf").into(),
             servers: format!("/etc/nginx/baton/{group}.servers").into(),
             location: format!("/etc/nginx/baton/{group}.conf").into(),
             proxy: format!("/etc/nginx/baton/{group}.proxy").into(),
-            count: format!("/etc/nginx/baton/{group}.count").into(),
+            log_include: format!("/etc/nginx/baton/{group}.count").into(),
             cookie: format!("/etc/nginx/baton/{group}.cookie").into(),
             maintenance: format!("/etc/nginx/baton/{group}.maintenance").into(),
             challenge: format!("/etc/nginx/baton/{group}.challenge").into(),
@@ -91,18 +91,19 @@ impl Places {
     }
 
     /// Returns whether a maintenance closes a block. No location inherits a `return` from another one.
-    pub(super) fn closes(&self, block: &super::blocks::Block<'_>) -> bool {
+    pub(super) fn closes_in_maintenance(&self, block: &super::blocks::Block<'_>) -> bool {
         let location = block.location();
-        let includes =
-            [&self.location, &self.proxy, &self.maintenance].map(|file| location.include_of(file));
-        let is_closing =
-            |line: &Directive<'_>| includes.iter().flatten().any(|own| std::ptr::eq(*own, line));
+        let includes = [&self.location, &self.proxy, &self.maintenance]
+            .map(|file| location.find_include(file));
+        let is_closing = |line: &Directive<'_>| {
+            includes.iter().flatten().any(|include| std::ptr::eq(*include, line))
+        };
         // nginx skips a `return` after a `break`.
         let breaks = |line: &Directive<'_>| {
             line.word(0) != "location"
                 && [line]
                     .into_iter()
-                    .chain(line.below())
+                    .chain(line.descendants())
                     .any(|inner| inner.words.last() == Some(&"break"))
         };
         let first = location.block.iter().find(|line| is_closing(line) || breaks(line));
@@ -110,55 +111,66 @@ impl Places {
     }
 
     /// Returns whether a block includes a file that leads to the group, and that can have logs and the cookie.
-    pub(super) fn leads_from(&self, block: &Directive<'_>) -> bool {
+    pub(super) fn is_included_by(&self, block: &Directive<'_>) -> bool {
         block.includes(&self.location) || block.includes(&self.proxy)
     }
 }
 
 /// Returns the files of a group, each before those that it needs, and its log.
-pub fn files_of(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
-    let Places { http, servers, location, proxy, count, cookie, maintenance, challenge, log } =
-        Places::of(group);
+pub fn group_files(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
+    let GroupPaths {
+        http,
+        servers,
+        location,
+        proxy,
+        log_include: count,
+        cookie,
+        maintenance,
+        challenge,
+        log,
+    } = GroupPaths::for_group(group);
     (vec![http, location, proxy, servers, count, cookie, maintenance, challenge], log)
 }
 
 /// Address of each server, and its weight if it gets users.
-pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
+pub(super) type UpstreamServers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 
 /// Order and weights that the servers had in an upstream with a hash, when baton took it over.
-pub(crate) type Shares = Vec<(NodeName, u32)>;
+pub(crate) type HashWeights = Vec<(NodeName, u32)>;
 
 /// Returns the address of the health path of the first server in a list.
-pub(super) fn agent_in(list: &baton_rollout::agent::server_list::ServerList) -> Option<SocketAddr> {
-    list.values().find_map(|it| Some(SocketAddr::new(it.ip?, it.ports.agent_check?)))
+pub(super) fn first_agent_address(
+    list: &baton_rollout::agent::server_list::ServerList,
+) -> Option<SocketAddr> {
+    list.values().find_map(|entry| Some(SocketAddr::new(entry.ip?, entry.ports.agent_check?)))
 }
 
 /// Returns the beginning of a group's variables.
-pub(super) fn prefix(group: &GroupName) -> String {
+pub(super) fn variable_prefix(group: &GroupName) -> String {
     format!("baton_{}", group.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "_"))
 }
 
 /// Returns the name of the upstream that baton writes itself.
-pub(super) fn own_upstream(group: &GroupName) -> String {
+pub(super) fn generated_upstream_name(group: &GroupName) -> String {
     format!("baton-{group}")
 }
 
-/// Returns the servers in a text of [`Files::servers`].
-pub(super) fn servers_in(text: &str) -> Servers {
+/// Returns the servers in a text of [`GroupFiles::render_servers`].
+pub(super) fn parse_servers(text: &str) -> UpstreamServers {
     let server = |line: &str| {
         let (words, name) =
             line.trim_start_matches("# ").strip_prefix("server ")?.split_once("; # ")?;
         let weight =
-            words.split(' ').find_map(|it| it.strip_prefix("weight=")?.parse::<u32>().ok());
-        let weight =
-            weight.map(|it| u8::try_from(it).map_or(Weight::FULL, Weight).min(Weight::FULL));
+            words.split(' ').find_map(|word| word.strip_prefix("weight=")?.parse::<u32>().ok());
+        let weight = weight
+            .map(|number| u8::try_from(number).map_or(Weight::FULL, Weight).min(Weight::FULL));
         Some((name.parse().ok()?, (words.split(' ').next()?.parse().ok()?, weight)))
     };
     text.lines().filter_map(server).collect_map()
 }
 
 /// Facts that decide the texts.
-pub(super) struct Files<'a> {
+pub(super) struct GroupFiles<'a> {
     pub(super) group: &'a GroupName,
     pub(super) upstream: &'a str,
     pub(super) server_options: &'a [String],
@@ -166,84 +178,84 @@ pub(super) struct Files<'a> {
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
     /// Whether the group is in maintenance.
-    pub(super) is_closed: bool,
-    pub(super) layout: &'a Layout,
-    pub(super) servers: &'a Servers,
-    pub(super) site: Option<&'a Site>,
-    pub(super) health: behind::Health,
+    pub(super) in_maintenance: bool,
+    pub(super) layout: &'a GroupLayout,
+    pub(super) servers: &'a UpstreamServers,
+    pub(super) site: Option<&'a ManagedSite>,
+    pub(super) health: external_balancer::HealthSource,
     /// Lines of a person for that site.
-    pub(super) own: &'a OwnLines,
-    pub(super) sources: &'a Sources,
+    pub(super) custom: &'a CustomDirectives,
+    pub(super) sources: &'a FileSources,
 }
 
-impl Files<'_> {
+impl GroupFiles<'_> {
     /// Returns the files with their texts.
-    pub(super) fn all(&self) -> Vec<(PathBuf, String)> {
-        let places = Places::of(self.group);
+    pub(super) fn render_all(&self) -> Vec<(PathBuf, String)> {
+        let paths = GroupPaths::for_group(self.group);
         let mut all = vec![
-            (places.servers, self.servers()),
-            (places.http, self.http()),
-            (places.count, format!("{HEAD}{}", self.log())),
-            (places.cookie, format!("{HEAD}{}", self.cookie())),
-            (places.maintenance, format!("{HEAD}{}", self.refusal())),
-            (places.location, self.location() + &self.logs_of_location()),
+            (paths.servers, self.render_servers()),
+            (paths.http, self.render_http()),
+            (paths.log_include, format!("{MANAGED_HEADER}{}", self.access_log_line())),
+            (paths.cookie, format!("{MANAGED_HEADER}{}", self.cookie())),
+            (paths.maintenance, format!("{MANAGED_HEADER}{}", self.maintenance_lines())),
+            (paths.location, self.render_location() + &self.location_log_lines()),
         ];
-        let contract = self.contract();
-        all.extend(self.proxy().map(|text| (places.proxy, text + &self.logs_of_location())));
+        let template = self.template();
+        all.extend(self.proxy().map(|text| (paths.proxy, text + &self.location_log_lines())));
         all.extend(
-            self.site
-                .into_iter()
-                .flat_map(|it| site::files(self.group, it, contract.as_ref(), self.health)),
+            self.site.into_iter().flat_map(|site| {
+                site::render_files(self.group, site, template.as_ref(), self.health)
+            }),
         );
         all
     }
 
-    /// Returns the files in an order of writing in which each step is a valid configuration. `present` is the old text for `http`.
-    pub(super) fn steps(&self, present: &str) -> Vec<(PathBuf, String)> {
-        let changes = !present.is_empty() && present != self.http();
-        let Places { location, proxy, .. } = Places::of(self.group);
-        let without_logs = [(location, Some(self.location())), (proxy, self.proxy())];
+    /// Returns the files in an order of writing in which each step is a valid configuration. `current` is the old text for `http`.
+    pub(super) fn write_steps(&self, current: &str) -> Vec<(PathBuf, String)> {
+        let changes = !current.is_empty() && current != self.render_http();
+        let GroupPaths { location, proxy, .. } = GroupPaths::for_group(self.group);
+        let without_logs = [(location, Some(self.render_location())), (proxy, self.proxy())];
         let without_logs = without_logs.into_iter().filter_map(|(path, text)| Some((path, text?)));
-        without_logs.filter(|_| changes).chain(self.all()).collect()
+        without_logs.filter(|_| changes).chain(self.render_all()).collect()
     }
 
     /// Returns the facts for the texts of a site in its present form.
-    fn contract(&self) -> Option<Contract<'_>> {
-        let site = self.site.filter(|site| site.edition == Edition::Second)?;
+    fn template(&self) -> Option<SiteTemplate<'_>> {
+        let site = self.site.filter(|site| site.edition == SiteEdition::Second)?;
         Some(
-            Contract::of(self.group, self.upstream, site, self.own, self.sources)
-                .closed(self.is_closed),
+            SiteTemplate::new(self.group, self.upstream, site, self.custom, self.sources)
+                .with_maintenance(self.in_maintenance),
         )
     }
 
     fn proxy(&self) -> Option<String> {
-        Some(format!("{HEAD}{}{}", self.contract()?.proxy(), self.cookie()))
+        Some(format!("{MANAGED_HEADER}{}{}", self.template()?.proxy_lines(), self.cookie()))
     }
 
-    fn refusal(&self) -> &'static str {
-        if self.is_closed { baton_host::nginx::maintenance::REFUSAL } else { "" }
+    fn maintenance_lines(&self) -> &'static str {
+        if self.in_maintenance { baton_host::nginx::maintenance::REJECT_DIRECTIVE } else { "" }
     }
 
-    fn behind(&self) -> Option<&ExternalBalancer> {
+    fn external_balancer(&self) -> Option<&ExternalBalancer> {
         self.site?.behind.as_ref()
     }
 
     fn prefix(&self) -> String {
-        prefix(self.group)
+        variable_prefix(self.group)
     }
 
     /// Whether there is a canary, whose users are to stay with it.
-    fn binds_users(&self) -> bool {
+    fn is_sticky(&self) -> bool {
         let has_canary =
             self.servers.values().any(|(_, weight)| weight.is_some_and(|it| it < Weight::FULL));
-        has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.refuses_cookie
+        has_canary && self.has_cookie && self.layout.method.is_none() && !self.layout.rejects_cookie
     }
 
     /// nginx's own count of failures is off: one request that fails on each server in turn would take all out for 10 s.
     /// A consistent hash moves users only towards a canary whose weight grows.
-    pub(super) fn servers(&self) -> String {
-        let mut text = HEAD.to_owned();
-        if self.binds_users() {
+    pub(super) fn render_servers(&self) -> String {
+        let mut text = MANAGED_HEADER.to_owned();
+        if self.is_sticky() {
             text += "hash $uid_got$uid_set consistent;\n";
         }
         let counts_failures = self.server_options.iter().any(|it| it.starts_with("max_fails="));
@@ -254,16 +266,16 @@ impl Files<'_> {
             .chain((!counts_failures).then_some("max_fails=0"));
         let options = Vec::from_iter(options).join(" ");
         let shares = if self.layout.has_hash() { self.shares } else { &[] };
-        let place = |name: &ServerName| shares.iter().position(|(node, _)| *node == name.name);
+        let position = |name: &ServerName| shares.iter().position(|(node, _)| *node == name.name);
         let mut servers = Vec::from_iter(self.servers);
-        servers.sort_by_key(|(name, _)| place(name).unwrap_or(usize::MAX));
+        servers.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
         for (name, (address, weight)) in servers {
-            let share = shares.get(place(name).unwrap_or(0)).map(|(_, share)| *share);
+            let share = shares.get(position(name).unwrap_or(0)).map(|(_, share)| *share);
             let (start, weight) = match weight {
                 Some(weight) => ("", format!("weight={}", share.unwrap_or(weight.0.into()))),
                 None if !self.layout.has_hash() => ("", "down".to_owned()),
                 // A hash also goes by the servers that are down. So each keeps its weight, and an idle slot has none. The quotes hide
-                // that weight from `servers_in`.
+                // that weight from `parse_servers`.
                 None if self.is_idle(name) => ("# ", "down".to_owned()),
                 None => ("", format!("down \"weight={}\"", share.unwrap_or(Weight::FULL.0.into()))),
             };
@@ -278,27 +290,27 @@ impl Files<'_> {
         other.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
     }
 
-    fn log(&self) -> String {
-        let log = Places::of(self.group).log;
+    fn access_log_line(&self) -> String {
+        let log = GroupPaths::for_group(self.group).log;
         format!("access_log {} {} if=$upstream_addr;\n", log.display(), self.prefix())
     }
 
     /// `userid` sets the cookie, because an `add_header` would turn off the headers that the site adds.
     fn cookie(&self) -> String {
-        match self.binds_users() {
+        match self.is_sticky() {
             true => format!("userid on;\nuserid_name baton-{};\nuserid_path /;\n", self.group),
             false => String::new(),
         }
     }
 
     /// A POST fails if its server closes the idle connection just then, and gunicorn does so after 2 s. So nginx closes it first.
-    fn http(&self) -> String {
-        let (name, own) = (self.prefix(), own_upstream(self.group));
-        let (fields, contract) = (LOG_FORMAT.replace('@', &name), self.contract());
+    fn render_http(&self) -> String {
+        let (name, generated) = (self.prefix(), generated_upstream_name(self.group));
+        let (fields, template) = (LOG_FORMAT.replace('@', &name), self.template());
         // After an upgrade to HTTP/2, a client could send any request past the lines of the site.
-        let protocols = if contract.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
+        let protocols = if template.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
         let mut text = format!(
-            "{HEAD}log_format {name} '{fields}';\n\
+            "{MANAGED_HEADER}log_format {name} '{fields}';\n\
              map $http_user_agent ${name}_to {{ default $upstream_addr; baton-visit -; }}\n\
              map $http_user_agent ${name}_visited {{ default ''; baton-visit $upstream_addr; }}\n\
              map $upstream_http_set_cookie ${name}_sets {{ default cookie; '' ''; }}\n\
@@ -306,10 +318,10 @@ impl Files<'_> {
              map $http_upgrade ${name}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
-        text.extend(self.behind().map(|it| behind::variables(&name, it)));
-        text.extend(contract.map(|contract| contract.http()));
+        text.extend(self.external_balancer().map(|it| external_balancer::http_lines(&name, it)));
+        text.extend(template.map(|template| template.http_lines()));
         if self.layout.logging.is_in_http {
-            text += &self.log();
+            text += &self.access_log_line();
         }
         for (number, (log, sites)) in self.layout.logging.in_locations.iter().flatten().enumerate()
         {
@@ -331,48 +343,48 @@ impl Files<'_> {
                 "map $server_name ${name}_log{number} {{ default {others}; {keys}}}"
             );
         }
-        if self.upstream == own {
-            let servers = Places::of(self.group).servers;
+        if self.upstream == generated {
+            let servers = GroupPaths::for_group(self.group).servers;
             let _ = writeln!(
                 text,
-                "upstream {own} {{\n    include {};\n    keepalive 32;\n    keepalive_timeout 1s;\n}}",
+                "upstream {generated} {{\n    include {};\n    keepalive 32;\n    keepalive_timeout 1s;\n}}",
                 servers.display()
             );
         }
         text
     }
 
-    fn location(&self) -> String {
+    fn render_location(&self) -> String {
         let (name, upstream) = (self.prefix(), self.upstream);
-        let header = |it: &Header| {
-            let other = behind::HEADERS
+        let header = |header: &ProxyHeader| {
+            let other = external_balancer::HEADERS
                 .iter()
-                .find(|(name, _)| *name == it.name && self.behind().is_some());
+                .find(|(name, _)| *name == header.name && self.external_balancer().is_some());
             format!(
                 "proxy_set_header {} {};\n",
-                it.name,
-                other.map_or(it.value, |(_, value)| value).replace('@', &name)
+                header.name,
+                other.map_or(header.value, |(_, value)| value).replace('@', &name)
             )
         };
         let dropped = self
-            .behind()
+            .external_balancer()
             .into_iter()
-            .flat_map(|_| behind::DROPPED)
+            .flat_map(|_| external_balancer::DROPPED_HEADERS)
             .map(|it| format!("proxy_set_header {it} '';\n"));
         format!(
-            "{HEAD}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
+            "{MANAGED_HEADER}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
             String::from_iter(HEADERS.iter().map(header).chain(dropped)),
-            self.cookie() + self.refusal()
+            self.cookie() + self.maintenance_lines()
         )
     }
 
-    fn logs_of_location(&self) -> String {
+    fn location_log_lines(&self) -> String {
         let Some(logs) = &self.layout.logging.in_locations else { return String::new() };
-        let mut text = self.log();
+        let mut text = self.access_log_line();
         for (number, log) in logs.keys().enumerate() {
-            let own = format!("{}_log{number}", self.prefix());
-            let format = if log.format.is_some() { &own } else { "combined" };
-            let _ = writeln!(text, "access_log {} {format} if=${own};", log.path);
+            let variable = format!("{}_log{number}", self.prefix());
+            let format = if log.format.is_some() { &variable } else { "combined" };
+            let _ = writeln!(text, "access_log {} {format} if=${variable};", log.path);
         }
         text
     }

@@ -15,53 +15,53 @@ use baton_rollout::agent::visit::BalancerSite;
 use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
 use baton_rollout::slot::ServerName;
 
-use super::contract::Sources;
-use super::files::{Files, Places, Servers, agent_in, servers_in};
-use super::layout::Layout;
-use super::log::Log;
-use super::probe::Lanes;
-use super::program::{self, Program};
-use super::review::Review;
-use super::syntax::{self, Texts};
-use super::workers::Held;
+use super::access_log::AccessLogReader;
+use super::binary::{self, NginxBinary};
+use super::files::{GroupFiles, GroupPaths, UpstreamServers, first_agent_address, parse_servers};
+use super::layout::GroupLayout;
+use super::lint::ConfigLinter;
+use super::probe::UpstreamStates;
+use super::site_template::FileSources;
+use super::syntax::{self, ConfigFiles};
+use super::workers::WorkerConnections;
 use crate::backlog::Backlog;
-use crate::configuration::lookup;
-use crate::configuration::mandate::Mandate;
+use crate::connections::ConnectionCounts;
 use crate::domains::own_lines;
-use crate::stalled::Connections;
+use crate::haproxy_config::managed_upstream::ManagedUpstream;
+use crate::haproxy_config::resolver;
 use baton_files::file;
 use baton_host::config::BalancerKind;
-use baton_host::nginx::own_lines::OwnLines;
-use baton_host::site::Edition;
+use baton_host::nginx::custom_directives::CustomDirectives;
+use baton_host::site::SiteEdition;
 
-pub(super) struct Group {
+pub(super) struct NginxGroup {
     pub(super) name: GroupName,
-    places: Places,
-    mandate: Result<Mandate, String>,
-    lanes: Lanes,
+    paths: GroupPaths,
+    managed: Result<ManagedUpstream, String>,
+    states: UpstreamStates,
     /// Whether the last server was drained, and none has got users since.
-    is_withdrawn: bool,
+    is_drained: bool,
     /// State of the sites in a maintenance.
     pub(super) closure: Option<ClosureReport>,
     /// Servers that nginx has got last.
-    loaded: Servers,
+    loaded: UpstreamServers,
     /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
-    on_disk: Servers,
+    on_disk: UpstreamServers,
     /// Instances that are to be asked for the files of another release, and those that nginx has got last.
-    sources: Sources,
-    loaded_sources: Sources,
-    layout: Layout,
-    own: OwnLines,
-    pub(super) remarks: Vec<BalancerConfigWarning>,
-    log: Log,
+    sources: FileSources,
+    loaded_sources: FileSources,
+    layout: GroupLayout,
+    custom: CustomDirectives,
+    pub(super) warnings: Vec<BalancerConfigWarning>,
+    log: AccessLogReader,
     routes: RouteTable<()>,
-    requests: Option<BTreeMap<ServerName, Requests>>,
+    requests: Option<BTreeMap<ServerName, ServerRequests>>,
 }
 
 /// Requests of one server.
 #[derive(Default)]
-struct Requests {
-    ended: RequestCount,
+struct ServerRequests {
+    finished: RequestCount,
     /// Requests of the last look.
     routes: Vec<RouteCount>,
     stalled: Option<u32>,
@@ -76,79 +76,82 @@ pub(super) enum EmptyList {
     Forbidden,
 }
 
-impl Group {
+impl NginxGroup {
     pub(super) fn new(name: &GroupName) -> Self {
-        let places = Places::of(name);
+        let paths = GroupPaths::for_group(name);
         let on_disk =
-            servers_in(&program::read(&places.servers).ok().flatten().unwrap_or_default());
+            parse_servers(&binary::read(&paths.servers).ok().flatten().unwrap_or_default());
         Self {
             name: name.clone(),
-            places,
-            mandate: Err(String::new()),
-            lanes: Lanes::resumed(&on_disk),
-            is_withdrawn: false,
+            paths,
+            managed: Err(String::new()),
+            states: UpstreamStates::from_servers(&on_disk),
+            is_drained: false,
             closure: None,
             loaded: on_disk.clone(),
             on_disk,
-            sources: Sources::new(),
-            loaded_sources: Sources::new(),
-            layout: Layout::default(),
-            own: OwnLines::default(),
-            remarks: Vec::new(),
-            log: Log::default(),
+            sources: FileSources::new(),
+            loaded_sources: FileSources::new(),
+            layout: GroupLayout::default(),
+            custom: CustomDirectives::default(),
+            warnings: Vec::new(),
+            log: AccessLogReader::default(),
             routes: RouteTable::default(),
             requests: None,
         }
     }
 
-    fn load(&self, data_dir: &Path) -> Result<Mandate, String> {
-        let mandate = Mandate::load(data_dir, &self.name)
+    fn load(&self, data_dir: &Path) -> Result<ManagedUpstream, String> {
+        let managed = ManagedUpstream::load(data_dir, &self.name)
             .map_err(|error| format!("its record of --apply: {error}"))?;
-        mandate.filter(|it| it.balancer == BalancerKind::Nginx).ok_or_else(|| self.unknown())
+        managed
+            .filter(|it| it.balancer == BalancerKind::Nginx)
+            .ok_or_else(|| self.no_upstream_message())
     }
 
-    fn unknown(&self) -> String {
+    fn no_upstream_message(&self) -> String {
         format!(
             "nginx has no upstream for {0}; on its machine, run: baton lb nginx -g {0} --apply",
             self.name
         )
     }
 
-    pub(super) async fn ask(&mut self, data_dir: &Path) {
-        self.mandate = self.load(data_dir);
-        if let Ok(mandate) = &self.mandate {
-            self.lanes.ask(&self.name, &mandate.list, mandate.is_shared).await;
-            self.is_withdrawn = (self.is_withdrawn
-                || self.lanes.0.values().any(|(_, lane)| lane.is_draining()))
-                && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
+    pub(super) async fn probe_servers(&mut self, data_dir: &Path) {
+        self.managed = self.load(data_dir);
+        if let Ok(managed) = &self.managed {
+            self.states.probe_all(&self.name, &managed.list, managed.is_shared).await;
+            self.is_drained = (self.is_drained
+                || self.states.0.values().any(|(_, state)| state.is_draining()))
+                && self.states.desired().values().all(|(_, weight)| weight.is_none());
         }
-        self.sources = if self.has_contract() { self.lanes.sources() } else { Sources::new() };
+        self.sources =
+            if self.uses_site_template() { self.states.file_sources() } else { FileSources::new() };
     }
 
     /// Whether baton writes a site of the present form for the group.
-    fn has_contract(&self) -> bool {
-        let site = self.mandate.as_ref().ok().and_then(|mandate| mandate.site.as_ref());
-        site.is_some_and(|site| site.edition == Edition::Second && site.serves())
+    fn uses_site_template(&self) -> bool {
+        let site = self.managed.as_ref().ok().and_then(|managed| managed.site.as_ref());
+        site.is_some_and(|site| site.edition == SiteEdition::Second && site.serves_requests())
     }
 
     /// Returns the directory of a person's lines for that site.
-    pub(super) fn own_directory(&self) -> PathBuf {
+    pub(super) fn snippets_directory(&self) -> PathBuf {
         own_lines(&self.name)
     }
 
-    fn read_own(&self) -> OwnLines {
-        if self.has_contract() {
-            OwnLines::read(&self.own_directory())
+    fn read_snippets(&self) -> CustomDirectives {
+        if self.uses_site_template() {
+            CustomDirectives::read(&self.snippets_directory())
         } else {
-            OwnLines::default()
+            CustomDirectives::default()
         }
     }
 
     /// Counts the requests that have ended. `open` has the connections to each address, if they were counted anew.
-    pub(super) fn count(&mut self, open: Option<&Connections>) {
+    pub(super) fn count_requests(&mut self, open: Option<&ConnectionCounts>) {
         let upstream = self.layout.upstream.as_deref().unwrap_or_default();
         let Some(mut new) =
-            self.log.read(&self.places.log, upstream).ok().filter(|_| self.layout.is_logged)
+            self.log.read(&self.paths.log, upstream).ok().filter(|_| self.layout.is_logged)
         else {
             self.requests = None;
             return;
@@ -158,9 +161,9 @@ impl Group {
         let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
             let (mut requests, new) =
                 (earlier.remove(name).unwrap_or_default(), new.remove(at).unwrap_or_default());
-            requests.ended += new.count;
+            requests.finished += new.count;
             requests.routes = self.routes.summarize(new.routes, servers);
-            if let Some(Connections { open, stalled }) = open {
+            if let Some(ConnectionCounts { open, stalled }) = open {
                 requests.open.observe(now, open.get(at).copied().unwrap_or(0));
                 requests.stalled =
                     stalled.as_ref().map(|counts| counts.get(at).copied().unwrap_or(0));
@@ -170,20 +173,21 @@ impl Group {
         self.requests = Some(self.loaded.iter().map(sum).collect_map());
     }
 
-    pub(super) fn read_layout(&mut self, program: &Program, texts: &Texts) {
-        let (config, places, default_log) =
-            (&syntax::read(texts), &self.places, program.default_log());
-        (self.layout, self.own) = (Layout::of(config, places, default_log), self.read_own());
-        let (layout, lookup) = (&self.layout, &lookup());
-        let remarks = |Mandate { list, no_cookie, .. }: &Mandate| {
-            let has_cookie = !no_cookie && program.can_set_cookies();
-            Review { config, places, layout, list, lookup, default_log, has_cookie }.remarks()
+    pub(super) fn read_layout(&mut self, binary: &NginxBinary, texts: &ConfigFiles) {
+        let (config, paths, default_log) =
+            (&syntax::parse(texts), &self.paths, binary.default_log());
+        (self.layout, self.custom) =
+            (GroupLayout::from_config(config, paths, default_log), self.read_snippets());
+        let (layout, lookup) = (&self.layout, &resolver());
+        let warnings = |ManagedUpstream { list, no_cookie, .. }: &ManagedUpstream| {
+            let has_cookie = !no_cookie && binary.can_set_cookies();
+            ConfigLinter { config, paths, layout, list, lookup, default_log, has_cookie }.warnings()
         };
-        self.remarks = self.mandate.as_ref().map(remarks).unwrap_or_default();
+        self.warnings = self.managed.as_ref().map(warnings).unwrap_or_default();
     }
 
     pub(super) fn site(&self) -> Option<BalancerSite> {
-        self.layout.entrance.as_ref().map(|it| it.site.clone())
+        self.layout.frontend.as_ref().map(|it| it.site.clone())
     }
 
     /// Returns the servers to which nginx sends.
@@ -194,147 +198,152 @@ impl Group {
     /// Returns the facts for the files; `None` if nginx is not to have the group.
     fn files<'a>(
         &'a self,
-        program: &Program,
-        layout: &'a Layout,
-        servers: &'a Servers,
-    ) -> Option<Files<'a>> {
-        let mandate = self.mandate.as_ref().ok().filter(|_| !servers.is_empty())?;
-        Some(Files {
+        binary: &NginxBinary,
+        layout: &'a GroupLayout,
+        servers: &'a UpstreamServers,
+    ) -> Option<GroupFiles<'a>> {
+        let managed = self.managed.as_ref().ok().filter(|_| !servers.is_empty())?;
+        Some(GroupFiles {
             group: &self.name,
             upstream: layout.upstream.as_ref()?,
-            server_options: &mandate.server_options,
-            shares: &mandate.shares,
-            is_closed: mandate.maintenance.is_some(),
-            has_cookie: !mandate.no_cookie && program.can_set_cookies(),
+            server_options: &managed.server_options,
+            shares: &managed.shares,
+            in_maintenance: managed.maintenance.is_some(),
+            has_cookie: !managed.no_cookie && binary.can_set_cookies(),
             layout,
             servers,
-            site: mandate.site.as_ref(),
-            health: super::Health {
-                agent: agent_in(&mandate.list),
-                is_withdrawn: self.is_withdrawn,
+            site: managed.site.as_ref(),
+            health: super::HealthSource {
+                agent: first_agent_address(&managed.list),
+                is_drained: self.is_drained,
             },
-            own: &self.own,
+            custom: &self.custom,
             sources: &self.sources,
         })
     }
 
     /// Returns the files in a form that needs no knowledge of the configuration, for when nginx refuses to show that.
-    pub(super) fn plain_files(&self, program: &Program) -> Vec<(PathBuf, String)> {
-        let upstream = self.mandate.as_ref().ok().map(|it| it.backend.clone());
-        let has_hash = self.mandate.as_ref().is_ok_and(|it| !it.shares.is_empty());
+    pub(super) fn fallback_files(&self, binary: &NginxBinary) -> Vec<(PathBuf, String)> {
+        let upstream = self.managed.as_ref().ok().map(|it| it.backend.clone());
+        let has_hash = self.managed.as_ref().is_ok_and(|it| !it.shares.is_empty());
         let method = has_hash.then(|| "hash".to_owned());
-        let layout = Layout { upstream, method, refuses_cookie: true, ..Layout::default() };
-        let (servers, own) = (self.lanes.for_disk(&self.on_disk), &self.read_own());
-        self.files(program, &layout, &servers)
-            .map(|files| Files { own, ..files }.all())
+        let layout =
+            GroupLayout { upstream, method, rejects_cookie: true, ..GroupLayout::default() };
+        let (servers, custom) = (self.states.for_disk(&self.on_disk), &self.read_snippets());
+        self.files(binary, &layout, &servers)
+            .map(|files| GroupFiles { custom, ..files }.render_all())
             .unwrap_or_default()
     }
 
-    fn to_load(&self, empty: EmptyList) -> Servers {
+    fn servers_to_load(&self, empty: EmptyList) -> UpstreamServers {
         match empty {
-            EmptyList::Allowed if !self.is_behind_another() => self.lanes.wanted(),
-            _ => self.lanes.for_disk(&self.on_disk),
+            EmptyList::Allowed if !self.has_external_balancer() => self.states.desired(),
+            _ => self.states.for_disk(&self.on_disk),
         }
     }
 
     /// Whether nginx serves only its own server. It then goes on sending to the last slot, while the outer balancer takes the server out.
-    fn is_behind_another(&self) -> bool {
-        self.mandate.as_ref().is_ok_and(|it| it.site.as_ref().is_some_and(|it| it.behind.is_some()))
+    fn has_external_balancer(&self) -> bool {
+        self.managed
+            .as_ref()
+            .is_ok_and(|managed| managed.site.as_ref().is_some_and(|it| it.behind.is_some()))
     }
 
     /// Whether nginx is to have another list than the file.
     pub(super) fn differs_from_disk(&self) -> bool {
-        self.to_load(EmptyList::Allowed) != self.to_load(EmptyList::Forbidden)
+        self.servers_to_load(EmptyList::Allowed) != self.servers_to_load(EmptyList::Forbidden)
     }
 
     /// Takes note that nginx has read the files on somebody else's order.
-    pub(super) fn was_reloaded(&mut self) {
+    pub(super) fn on_external_reload(&mut self) {
         self.loaded.clone_from(&self.on_disk);
         // If the files still have any, they are behind, and the next reload comes before the next reading.
         self.loaded_sources.clone_from(&self.sources);
     }
 
     /// Returns whether the files or the loaded servers differ from the wanted ones.
-    pub(super) fn is_behind(&self, program: &Program, empty: EmptyList) -> bool {
+    pub(super) fn is_outdated(&self, binary: &NginxBinary, empty: EmptyList) -> bool {
         let differs = |(path, text): &(PathBuf, String)| {
-            program::read(path).ok().flatten().as_ref() != Some(text)
+            binary::read(path).ok().flatten().as_ref() != Some(text)
         };
-        let servers = self.to_load(EmptyList::Forbidden);
-        self.files(program, &self.layout, &servers).is_some_and(|files| {
-            files.all().iter().any(differs) || self.loaded != self.to_load(empty)
+        let servers = self.servers_to_load(EmptyList::Forbidden);
+        self.files(binary, &self.layout, &servers).is_some_and(|files| {
+            files.render_all().iter().any(differs) || self.loaded != self.servers_to_load(empty)
         })
     }
 
-    /// Writes the files that nginx is to load next. [`Self::rest`] must follow.
+    /// Writes the files that nginx is to load next. [`Self::write_fallback_list`] must follow.
     pub(super) fn write(
         &mut self,
-        program: &Program,
+        binary: &NginxBinary,
         data_dir: &Path,
         empty: EmptyList,
     ) -> Result<(), String> {
         // A person may have run `--apply` or edited a site since the last look.
-        self.mandate = self.load(data_dir);
-        self.read_layout(program, &program.test()?);
-        let servers = self.to_load(empty);
-        let Some(files) = self.files(program, &self.layout, &servers) else { return Ok(()) };
-        let present = program::read(&self.places.http).ok().flatten().unwrap_or_default();
-        let texts = program.change(&files.steps(&present), |_| Ok(()))?;
+        self.managed = self.load(data_dir);
+        self.read_layout(binary, &binary.test()?);
+        let servers = self.servers_to_load(empty);
+        let Some(files) = self.files(binary, &self.layout, &servers) else { return Ok(()) };
+        let current = binary::read(&self.paths.http).ok().flatten().unwrap_or_default();
+        let texts = binary.apply(&files.write_steps(&current), |_| Ok(()))?;
         // baton's own site may have become the entrance.
-        self.read_layout(program, &texts);
-        (self.on_disk, self.loaded) = (self.to_load(EmptyList::Forbidden), servers);
+        self.read_layout(binary, &texts);
+        (self.on_disk, self.loaded) = (self.servers_to_load(EmptyList::Forbidden), servers);
         self.loaded_sources.clone_from(&self.sources);
         Ok(())
     }
 
     /// Leaves a list in the file with which nginx serves if it starts without this node.
-    pub(super) fn rest(&self, program: &Program) -> Result<(), String> {
-        let files = self.files(program, &self.layout, &self.on_disk);
+    pub(super) fn write_fallback_list(&self, binary: &NginxBinary) -> Result<(), String> {
+        let files = self.files(binary, &self.layout, &self.on_disk);
         let Some(files) = files.filter(|_| self.on_disk != self.loaded) else { return Ok(()) };
-        let path = &self.places.servers;
-        file::replace(path, &files.servers())
+        let path = &self.paths.servers;
+        file::replace(path, &files.render_servers())
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// Notes how far a maintenance has closed the sites, once nginx has the present files. Only its workers from before can still pass requests on.
-    pub(super) fn follow_closure(&mut self, held: &BTreeMap<u32, Held>) {
-        let is_open = |worker: &Held| {
+    pub(super) fn update_closure(&mut self, old_workers: &BTreeMap<u32, WorkerConnections>) {
+        let is_open = |worker: &WorkerConnections| {
             worker.waiting > 0
                 || self
                     .loaded
                     .values()
                     .any(|(at, _)| worker.servers.get(at).is_some_and(|count| *count > 0))
         };
-        let goes_around = self
-            .remarks
+        let is_bypassed = self
+            .warnings
             .iter()
-            .any(|remark| matches!(remark.effect, ConfigImpact::Around | ConfigImpact::Unused));
+            .any(|warning| matches!(warning.effect, ConfigImpact::Around | ConfigImpact::Unused));
         let state = |id| match self.closure {
-            _ if !self.layout.can_close || goes_around => (id, SiteClosure::Incomplete),
+            _ if !self.layout.can_close || is_bypassed => (id, SiteClosure::Incomplete),
             Some((known, SiteClosure::Closed)) if known == id => (id, SiteClosure::Closed),
-            _ if held.values().any(is_open) => (id, SiteClosure::Draining),
+            _ if old_workers.values().any(is_open) => (id, SiteClosure::Draining),
             _ => (id, SiteClosure::Closed),
         };
         self.closure =
-            self.mandate.as_ref().ok().and_then(|mandate| mandate.maintenance).map(state);
+            self.managed.as_ref().ok().and_then(|managed| managed.maintenance).map(state);
     }
 
-    pub(super) fn seen(
+    pub(super) fn server_states(
         &self,
-        held: &BTreeMap<u32, Held>,
+        old_workers: &BTreeMap<u32, WorkerConnections>,
         targets: &BTreeMap<u32, BTreeSet<SocketAddr>>,
     ) -> Result<BTreeMap<ServerName, BackendServer>, String> {
-        self.mandate.as_ref().map_err(Clone::clone)?;
-        self.layout.upstream.as_ref().ok_or_else(|| self.unknown())?;
+        self.managed.as_ref().map_err(Clone::clone)?;
+        self.layout.upstream.as_ref().ok_or_else(|| self.no_upstream_message())?;
         let in_use = self.targets().collect_set();
         // A waiting client is sent to the next server if this one has stopped, unless its worker knows of no other.
-        let needs = |worker: u32, at: SocketAddr| {
-            targets.get(&worker).is_some_and(|it| it.contains(&at) && it.is_disjoint(&in_use))
+        let depends_on = |worker: u32, at: SocketAddr| {
+            targets
+                .get(&worker)
+                .is_some_and(|known| known.contains(&at) && known.is_disjoint(&in_use))
         };
-        let is_last_resort = self.is_behind_another()
-            && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
+        let is_last_resort = self.has_external_balancer()
+            && self.states.desired().values().all(|(_, weight)| weight.is_none());
         let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, Option<_>))| {
             let mut server = self
-                .lanes
+                .states
                 .0
                 .get(name)?
                 .1
@@ -343,20 +352,21 @@ impl Group {
             {
                 (server.sends, server.state) = (true, "UP, for the files of its pages".to_owned());
             }
-            server.sessions = held.values().filter_map(|it| it.servers.get(at)).sum();
-            server.waiting = held
+            server.sessions = old_workers.values().filter_map(|it| it.servers.get(at)).sum();
+            server.waiting = old_workers
                 .iter()
-                .filter(|(worker, _)| needs(**worker, *at))
+                .filter(|(worker, _)| depends_on(**worker, *at))
                 .map(|(_, it)| it.waiting)
                 .sum();
-            let own = self.requests.as_ref().and_then(|it| it.get(name));
-            let count = own.map(|it| {
-                it.ended + Details { lingering: it.open.grown, ..Details::default() }.into()
+            let server_requests = self.requests.as_ref().and_then(|it| it.get(name));
+            let count = server_requests.map(|requests| {
+                requests.finished
+                    + Details { lingering: requests.open.growth, ..Details::default() }.into()
             });
             server.requests = self.requests.as_ref().map(|_| count.unwrap_or_default());
             (server.routes, server.stalled) = (
-                own.map(|requests| requests.routes.clone()),
-                own.and_then(|requests| requests.stalled),
+                server_requests.map(|requests| requests.routes.clone()),
+                server_requests.and_then(|requests| requests.stalled),
             );
             if let Some(method) = &self.layout.method {
                 server.weighting =

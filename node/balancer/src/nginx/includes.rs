@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use super::files::is_batons;
-use super::syntax::{Directive, Texts};
+use super::files::is_managed;
+use super::syntax::{ConfigFiles, Directive};
 
 /// Change of one line.
-pub(super) enum Edit<'a> {
+pub(super) enum DirectiveEdit<'a> {
     /// Adds lines after this one, or at the beginning of its block.
     Add(&'a Directive<'a>, String),
     Replace(&'a Directive<'a>, String),
 }
 
 /// Writes the edit as advice.
-impl fmt::Display for Edit<'_> {
+impl fmt::Display for DirectiveEdit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Add(line, new) => write!(f, "after {line}, add:  {new}"),
@@ -25,35 +25,36 @@ impl fmt::Display for Edit<'_> {
 }
 
 /// Returns the files that these edits change, with their new texts.
-pub(super) fn edited(texts: &Texts, edits: &[Edit<'_>]) -> Vec<(PathBuf, String)> {
+pub(super) fn apply_edits(
+    texts: &ConfigFiles,
+    edits: &[DirectiveEdit<'_>],
+) -> Vec<(PathBuf, String)> {
     let edit_file = |(file, old): &(PathBuf, String)| {
         // Many blocks may ask for the same edit.
         let mut changes = BTreeMap::new();
-        for edit @ (Edit::Add(line, new) | Edit::Replace(line, new)) in edits {
+        for edit @ (DirectiveEdit::Add(line, new) | DirectiveEdit::Replace(line, new)) in edits {
             match edit {
                 _ if line.file != file => None,
-                Edit::Add(..) => {
+                DirectiveEdit::Add(..) => {
                     changes.insert((line.span.end, separator(old, line) + new), line.span.end)
                 }
-                Edit::Replace(..) => changes.insert((line.span.start, new.clone()), line.span.end),
+                DirectiveEdit::Replace(..) => {
+                    changes.insert((line.span.start, new.clone()), line.span.end)
+                }
             };
         }
         let mut text = old.clone();
         changes.iter().rev().for_each(|((start, new), end)| text.replace_range(start..end, new));
         (!changes.is_empty()).then(|| (file.clone(), text))
     };
-    texts.iter().filter(|(file, _)| !is_batons(file)).filter_map(edit_file).collect()
+    texts.iter().filter(|(file, _)| !is_managed(file)).filter_map(edit_file).collect()
 }
 
 /// Returns the white space before a new line, in the style of its neighbour.
 fn separator(text: &str, line: &Directive<'_>) -> String {
-    let neighbour = line.block.first().filter(|inner| inner.file == line.file).unwrap_or(line);
-    let before = text
-        .get(..neighbour.span.start)
-        .unwrap_or_default()
-        .rsplit('\n')
-        .next()
-        .unwrap_or_default();
+    let neighbor = line.block.first().filter(|inner| inner.file == line.file).unwrap_or(line);
+    let before =
+        text.get(..neighbor.span.start).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
     match before.trim().is_empty() {
         true => format!("{}{before}", if text.contains("\r\n") { "\r\n" } else { "\n" }),
         false => " ".to_owned(),

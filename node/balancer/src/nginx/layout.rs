@@ -1,24 +1,24 @@
 //! Place of one group in a configuration: its upstream, and the blocks that send requests to it.
 
 use super::blocks::Block;
-use super::files::{Places, is_batons};
-use super::site_logs::Logging;
+use super::files::{GroupPaths, is_managed};
+use super::log_placement::LogPlacement;
 use super::syntax::Directive;
-use crate::entrance::Entrance;
+use crate::site_frontend::SiteFrontend;
 
 /// Directives by which an upstream leaves the weighted round robin.
-const METHODS: [&str; 5] = ["least_conn", "ip_hash", "hash", "random", "least_time"];
+const BALANCING_METHODS: [&str; 5] = ["least_conn", "ip_hash", "hash", "random", "least_time"];
 
 /// Facts from the configuration of nginx.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Layout {
+pub(super) struct GroupLayout {
     /// Name of the upstream that includes the group's servers.
     pub(super) upstream: Option<String>,
     /// Method by which that upstream chooses servers, if it names one.
     pub(super) method: Option<String>,
     /// Whether nginx would refuse the cookie for canaries: beside a server with `backup`, or as a block's second one.
-    pub(super) refuses_cookie: bool,
-    pub(super) logging: Logging,
+    pub(super) rejects_cookie: bool,
+    pub(super) logging: LogPlacement,
     /// Whether any block sends requests to the upstream.
     pub(super) is_used: bool,
     /// Whether baton's log gets any of those.
@@ -26,27 +26,34 @@ pub(super) struct Layout {
     /// Whether a maintenance closes all those blocks.
     pub(super) can_close: bool,
     /// Way into a site that reaches the group by HTTP.
-    pub(super) entrance: Option<Entrance>,
+    pub(super) frontend: Option<SiteFrontend>,
 }
 
-impl Layout {
+impl GroupLayout {
     /// Reads the layout. `default_log` is the file to which nginx logs without any directive.
-    pub(super) fn of(config: &Directive<'_>, places: &Places, default_log: &str) -> Self {
-        let mut upstreams = config.all("http").flat_map(|it| it.all("upstream"));
-        let upstream = upstreams.find(|it| it.includes(&places.servers));
-        let mut theirs = upstream.into_iter().flat_map(|it| &it.block);
-        let logging = Logging::of(config, places, default_log);
-        let users = upstream.map(|it| users(config, it.word(1))).unwrap_or_default();
+    pub(super) fn from_config(
+        config: &Directive<'_>,
+        paths: &GroupPaths,
+        default_log: &str,
+    ) -> Self {
+        let mut upstreams =
+            config.children_named("http").flat_map(|it| it.children_named("upstream"));
+        let upstream = upstreams.find(|it| it.includes(&paths.servers));
+        let mut directives = upstream.into_iter().flat_map(|it| &it.block);
+        let logging = LogPlacement::from_config(config, paths, default_log);
+        let blocks = upstream.map(|it| proxying_blocks(config, it.word(1))).unwrap_or_default();
         Self {
             upstream: upstream.map(|it| it.word(1).to_owned()),
-            method: upstream.and_then(method).map(|it| it.word(0).to_owned()),
-            refuses_cookie: theirs.any(|it| it.words.contains(&"backup"))
-                || Block::all(config).iter().any(|it| second_cookie(it.own, places).is_some()),
-            is_used: !users.is_empty(),
-            can_close: users.iter().all(|block| places.closes(block)),
-            is_logged: users.iter().any(|it| logging.counts(it, places)),
+            method: upstream.and_then(balancing_method).map(|it| it.word(0).to_owned()),
+            rejects_cookie: directives.any(|it| it.words.contains(&"backup"))
+                || Block::all(config)
+                    .iter()
+                    .any(|it| duplicate_cookie(it.directive, paths).is_some()),
+            is_used: !blocks.is_empty(),
+            can_close: blocks.iter().all(|block| paths.closes_in_maintenance(block)),
+            is_logged: blocks.iter().any(|it| logging.covers(it, paths)),
             logging,
-            entrance: super::entrance::among(&users),
+            frontend: super::frontend::preferred_frontend(&blocks),
         }
     }
 
@@ -57,35 +64,38 @@ impl Layout {
 }
 
 /// Returns the line by which a person has chosen the method of an upstream.
-pub(super) fn method<'a>(upstream: &'a Directive<'a>) -> Option<&'a Directive<'a>> {
-    upstream.block.iter().find(|it| METHODS.contains(&it.word(0)) && !is_batons(it.file))
+pub(super) fn balancing_method<'a>(upstream: &'a Directive<'a>) -> Option<&'a Directive<'a>> {
+    upstream.block.iter().find(|directive| {
+        BALANCING_METHODS.contains(&directive.word(0)) && !is_managed(directive.file)
+    })
 }
 
 /// Returns the blocks that send requests to an upstream.
-pub(super) fn users<'a>(config: &'a Directive<'a>, upstream: &str) -> Vec<Block<'a>> {
-    let names = |it: &Directive<'_>| {
-        let value = it.word(it.words.len().saturating_sub(1));
+pub(super) fn proxying_blocks<'a>(config: &'a Directive<'a>, upstream: &str) -> Vec<Block<'a>> {
+    let names = |directive: &Directive<'_>| {
+        let value = directive.word(directive.words.len().saturating_sub(1));
         value.split('/').any(|part| part.eq_ignore_ascii_case(upstream))
     };
-    let is_named = config.below().into_iter().any(|it| match it.word(0) {
-        "set" => names(it),
-        "map" | "geo" | "split_clients" => it.block.iter().any(names),
+    let is_named = config.descendants().into_iter().any(|directive| match directive.word(0) {
+        "set" => names(directive),
+        "map" | "geo" | "split_clients" => directive.block.iter().any(names),
         _ => false,
     });
-    let leads = |it: &Block<'_>| it.pass().is_some_and(|it| it.leads_to(upstream, is_named));
+    let leads = |block: &Block<'_>| block.pass().is_some_and(|it| it.leads_to(upstream, is_named));
     Block::all(config).into_iter().filter(leads).collect()
 }
 
 /// Returns a line that would set the cookie of the module `userid` a second time in a block.
-pub(super) fn second_cookie<'a>(
+pub(super) fn duplicate_cookie<'a>(
     block: &'a Directive<'a>,
-    places: &Places,
+    paths: &GroupPaths,
 ) -> Option<&'a Directive<'a>> {
-    let is_cookie = |it: &&Directive<'_>| {
-        matches!(it.word(0), "userid" | "userid_name" | "userid_path") && !is_batons(it.file)
+    let is_cookie = |directive: &&Directive<'_>| {
+        matches!(directive.word(0), "userid" | "userid_name" | "userid_path")
+            && !is_managed(directive.file)
     };
-    let whole = block.include_of(&places.location).or_else(|| block.include_of(&places.proxy));
-    match [whole, block.include_of(&places.cookie)] {
+    let whole = block.find_include(&paths.location).or_else(|| block.find_include(&paths.proxy));
+    match [whole, block.find_include(&paths.cookie)] {
         [None, None] => None,
         [Some(_), Some(second)] => Some(second),
         _ => block.block.iter().find(is_cookie),

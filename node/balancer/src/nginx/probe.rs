@@ -20,25 +20,25 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::contract::Sources;
-use super::files::Servers;
+use super::files::UpstreamServers;
+use super::site_template::FileSources;
 use baton_host::clock;
 
 /// Time that an agent gets for its answer, and a service to accept a connection.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bytes of an agent's answer that are read.
-const ANSWER_BYTES_MAX: u64 = 256;
+const RESPONSE_BYTES_MAX: u64 = 256;
 
 /// Servers that are asked at once.
-const AT_ONCE_MAX: usize = 128;
+const CONCURRENT_PROBES_MAX: usize = 128;
 
 /// Knowledge of the servers of one group, each with the address that nginx is to use.
 #[derive(Default)]
-pub(super) struct Lanes(pub(super) BTreeMap<ServerName, (SocketAddr, UpstreamState)>);
+pub(super) struct UpstreamStates(pub(super) BTreeMap<ServerName, (SocketAddr, UpstreamState)>);
 
-impl Lanes {
-    pub(super) fn resumed(servers: &Servers) -> Self {
+impl UpstreamStates {
+    pub(super) fn from_servers(servers: &UpstreamServers) -> Self {
         Self(
             servers
                 .iter()
@@ -48,59 +48,64 @@ impl Lanes {
     }
 
     /// Adds a server that is to be tried first at the address that a person's upstream has for it.
-    pub(super) fn begin_at(&mut self, name: ServerName, at: SocketAddr) {
-        let lane = UpstreamState::new(name.slot);
-        self.0.insert(name, (at, lane));
+    pub(super) fn insert_at(&mut self, name: ServerName, at: SocketAddr) {
+        let state = UpstreamState::new(name.slot);
+        self.0.insert(name, (at, state));
     }
 
     /// Asks each server of the list once, and forgets the others. `is_shared` says whether the group has other balancers, too.
-    pub(super) async fn ask(&mut self, group: &GroupName, list: &ServerList, is_shared: bool) {
-        let own = Vec::from_iter(
+    pub(super) async fn probe_all(
+        &mut self,
+        group: &GroupName,
+        list: &ServerList,
+        is_shared: bool,
+    ) {
+        let local_ips = Vec::from_iter(
             if_addrs::get_if_addrs().unwrap_or_default().iter().map(if_addrs::Interface::ip),
         );
-        let mut questions = Vec::new();
-        for (node, entry, slot) in list
-            .iter()
-            .flat_map(|(node, it)| it.ports.balanced_slots().map(move |slot| (node, it, slot)))
-        {
+        let mut probes = Vec::new();
+        for (node, entry, slot) in list.iter().flat_map(|(node, entry)| {
+            entry.ports.balanced_slots().map(move |slot| (node, entry, slot))
+        }) {
             let (Some(ip), Some(port), name) =
                 (entry.ip, entry.ports.for_slot(slot), slot.with_name(node))
             else {
                 continue;
             };
             // A service beside nginx often listens only for this machine.
-            let ips = own
+            let ips = local_ips
                 .contains(&ip)
                 .then_some(IpAddr::from(Ipv4Addr::LOCALHOST))
                 .into_iter()
                 .chain([ip]);
-            let mut places = Vec::from_iter(ips.map(|ip| SocketAddr::new(ip, port)));
-            let (old, lane) = self
+            let mut addresses = Vec::from_iter(ips.map(|ip| SocketAddr::new(ip, port)));
+            let (old, state) = self
                 .0
                 .remove(&name)
-                .map_or((None, UpstreamState::new(slot)), |(at, lane)| (Some(at), lane));
-            places.sort_by_key(|it| Some(*it) != old);
-            let usual = places.first().copied().unwrap_or(SocketAddr::new(ip, port));
+                .map_or((None, UpstreamState::new(slot)), |(at, state)| (Some(at), state));
+            addresses.sort_by_key(|it| Some(*it) != old);
+            let usual = addresses.first().copied().unwrap_or(SocketAddr::new(ip, port));
             // The hash for canaries goes by the address, so all balancers need the same.
             if is_shared {
-                places.sort_by_key(|it| it.ip() != ip);
+                addresses.sort_by_key(|it| it.ip() != ip);
             }
             let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
-            questions.push(async move {
-                let (mut lane, instance) = (lane, slot.with_name(group).to_string());
-                let ((answer, release), open) =
-                    tokio::join!(ask_agent(agent, &instance), first_open(&places));
-                lane.observe(&answer, open.is_some());
-                lane.observe_release(clock::now(), release);
-                (name, (open.unwrap_or(usual), lane))
+            probes.push(async move {
+                let (mut state, instance) = (state, slot.with_name(group).to_string());
+                let ((response, release), open) =
+                    tokio::join!(query_agent(agent, &instance), first_reachable(&addresses));
+                state.observe(&response, open.is_some());
+                state.observe_release(clock::now(), release);
+                (name, (open.unwrap_or(usual), state))
             });
         }
-        self.0 = futures::stream::iter(questions).buffer_unordered(AT_ONCE_MAX).collect().await;
+        self.0 =
+            futures::stream::iter(probes).buffer_unordered(CONCURRENT_PROBES_MAX).collect().await;
     }
 
     /// Returns the servers as nginx is to have them.
-    pub(super) fn wanted(&self) -> Servers {
-        let weights = weights(self.0.iter().map(|(name, (_, lane))| (name, lane)));
+    pub(super) fn desired(&self) -> UpstreamServers {
+        let weights = weights(self.0.iter().map(|(name, (_, state))| (name, state)));
         self.0
             .iter()
             .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
@@ -108,10 +113,10 @@ impl Lanes {
     }
 
     /// Returns the instances that are asked for a file which another release lacks.
-    pub(super) fn sources(&self) -> Sources {
-        let mut sources = Sources::new();
+    pub(super) fn file_sources(&self) -> FileSources {
+        let mut sources = FileSources::new();
         for (address, release) in
-            file_sources(clock::now(), self.0.values().map(|(at, lane)| (*at, lane)))
+            file_sources(clock::now(), self.0.values().map(|(at, state)| (*at, state)))
         {
             sources.entry(release).or_default().insert(address);
         }
@@ -119,10 +124,13 @@ impl Lanes {
     }
 
     /// Returns the servers as the disk is to have them, where it had `before`: never without one that gets users.
-    pub(super) fn for_disk(&self, before: &Servers) -> Servers {
-        let mut servers = self.wanted();
-        if used(&servers).is_empty() {
-            let chosen = fallback_servers(&servers.keys().cloned().collect_set(), &used(before));
+    pub(super) fn for_disk(&self, before: &UpstreamServers) -> UpstreamServers {
+        let mut servers = self.desired();
+        if servers_with_traffic(&servers).is_empty() {
+            let chosen = fallback_servers(
+                &servers.keys().cloned().collect_set(),
+                &servers_with_traffic(before),
+            );
             for (name, (_, weight)) in &mut servers {
                 *weight = chosen.contains(name).then_some(Weight::FULL);
             }
@@ -131,7 +139,7 @@ impl Lanes {
     }
 }
 
-fn used(servers: &Servers) -> BTreeSet<ServerName> {
+fn servers_with_traffic(servers: &UpstreamServers) -> BTreeSet<ServerName> {
     servers
         .iter()
         .filter(|(_, (_, weight))| weight.is_some())
@@ -139,50 +147,51 @@ fn used(servers: &Servers) -> BTreeSet<ServerName> {
         .collect_set()
 }
 
-async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {
-    for place in places {
-        if let Ok(Ok(_)) = timeout(ANSWERS_WITHIN, TcpStream::connect(place)).await {
-            return Some(*place);
+async fn first_reachable(addresses: &[SocketAddr]) -> Option<SocketAddr> {
+    for address in addresses {
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+            return Some(*address);
         }
     }
     None
 }
 
 /// Returns the state of an instance, and its release if the agent names that.
-async fn ask_agent(
+async fn query_agent(
     agent: Option<SocketAddr>,
     instance: &str,
 ) -> (AgentCheckResponse, Option<ReleaseId>) {
     let Some(agent) = agent else {
         return (AgentCheckResponse::Unknown(AgentCheckState::Missing), None);
     };
-    let ask = async |end: &str| {
-        let began = Instant::now();
-        let (mut stream, mut answer) = (TcpStream::connect(agent).await?, String::new());
+    let query = async |end: &str| {
+        let started = Instant::now();
+        let (mut stream, mut response) = (TcpStream::connect(agent).await?, String::new());
         stream.write_all(format!("{instance}{end}\n").as_bytes()).await?;
         // After a stall of this daemon, the agent may have answered without the name, and so about another instance.
-        if began.elapsed() > ANSWERS_WITHIN {
+        if started.elapsed() > PROBE_TIMEOUT {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.map(|_| answer)
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.map(|_| response)
     };
-    let mut answered = timeout(ANSWERS_WITHIN, ask(RELEASE_QUERY_SUFFIX)).await;
-    if matches!(&answered, Ok(Ok(answer)) if answer.is_empty()) {
-        answered = timeout(ANSWERS_WITHIN, ask("")).await;
+    let mut result = timeout(PROBE_TIMEOUT, query(RELEASE_QUERY_SUFFIX)).await;
+    if matches!(&result, Ok(Ok(response)) if response.is_empty()) {
+        result = timeout(PROBE_TIMEOUT, query("")).await;
     }
-    let Ok(Ok(answer)) = answered else {
+    let Ok(Ok(response)) = result else {
         return (AgentCheckResponse::Unknown(AgentCheckState::Unreachable), None);
     };
-    let (state, release) = answer.split_once('\n').unwrap_or((&answer, ""));
-    (state_in(state), release.trim_end().parse().ok())
+    let (state, release) = response.split_once('\n').unwrap_or((&response, ""));
+    (parse_state(state), release.trim_end().parse().ok())
 }
 
-fn state_in(answer: &str) -> AgentCheckResponse {
-    let percent =
-        answer.strip_prefix("up ").and_then(|it| it.trim_end().strip_suffix('%')?.parse().ok());
+fn parse_state(response: &str) -> AgentCheckResponse {
+    let percent = response
+        .strip_prefix("up ")
+        .and_then(|rest| rest.trim_end().strip_suffix('%')?.parse().ok());
     match percent {
         Some(percent) => AgentCheckResponse::Up(Weight(percent).min(Weight::FULL)),
-        None if answer.starts_with("down") => AgentCheckResponse::Down,
+        None if response.starts_with("down") => AgentCheckResponse::Down,
         None => AgentCheckResponse::Unknown(AgentCheckState::Works),
     }
 }

@@ -6,53 +6,57 @@ use std::path::{Path, PathBuf};
 use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::slot::ServerName;
 
-use super::files::Shares;
+use super::files::HashWeights;
 use super::layout;
-use super::syntax::{Directive, Texts};
-use crate::configuration::Lookup;
+use super::syntax::{ConfigFiles, Directive};
+use crate::haproxy_config::HostResolver;
 
 /// Options of a server that baton sets itself.
-const BATONS: [&str; 3] = ["weight=", "down", "backup"];
+const MANAGED_OPTIONS: [&str; 3] = ["weight=", "down", "backup"];
 
 /// Change of a person's upstream.
 #[derive(Debug, Default)]
-pub(super) struct Takeover {
+pub(super) struct UpstreamTakeover {
     /// Files with their new texts.
     pub(super) files: Vec<(PathBuf, String)>,
     /// Options of the first server of the group, which all of them get.
     pub(super) server_options: Vec<String>,
-    pub(super) shares: Shares,
+    pub(super) shares: HashWeights,
     pub(super) warnings: Vec<String>,
 }
 
 /// Line of an upstream that leads to a server of the group.
-pub(super) struct Member<'a> {
+pub(super) struct MemberLine<'a> {
     pub(super) line: &'a Directive<'a>,
     pub(super) name: ServerName,
 }
 
 /// Whether an upstream belongs to no group. Groups may share their servers and ports, as sites behind one web server do.
-pub(super) fn is_free(upstream: &Directive<'_>) -> bool {
-    !upstream.all("include").any(|it| it.word(1).ends_with(".servers"))
+pub(super) fn is_unmanaged(upstream: &Directive<'_>) -> bool {
+    !upstream.children_named("include").any(|it| it.word(1).ends_with(".servers"))
 }
 
 /// Returns the host and the port of an address as nginx has it.
-pub(super) fn parts(address: &str) -> Option<(&str, u16)> {
+pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) =
         address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "80"));
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
 /// Returns the server of the list at an address.
-pub(super) fn node_at(address: &str, list: &ServerList, lookup: Lookup<'_>) -> Option<ServerName> {
-    let (host, port) = parts(address)?;
+pub(super) fn node_at(
+    address: &str,
+    list: &ServerList,
+    lookup: HostResolver<'_>,
+) -> Option<ServerName> {
+    let (host, port) = split_address(address)?;
     list.iter().find_map(|(name, entry)| {
         let slot =
             entry.ports.balanced_slots().find(|slot| entry.ports.for_slot(*slot) == Some(port))?;
-        let of_node = lookup(entry.host.trim_matches(['[', ']']));
-        let is_it = host.eq_ignore_ascii_case(name.as_str())
-            || lookup(host).iter().any(|it| of_node.contains(it));
-        is_it.then(|| slot.with_name(name))
+        let node_ips = lookup(entry.host.trim_matches(['[', ']']));
+        let is_match = host.eq_ignore_ascii_case(name.as_str())
+            || lookup(host).iter().any(|it| node_ips.contains(it));
+        is_match.then(|| slot.with_name(name))
     })
 }
 
@@ -60,27 +64,28 @@ pub(super) fn node_at(address: &str, list: &ServerList, lookup: Lookup<'_>) -> O
 pub(super) fn members<'a>(
     upstream: &'a Directive<'a>,
     list: &ServerList,
-    lookup: Lookup<'_>,
-) -> Vec<Member<'a>> {
-    let member =
-        |line: &'a Directive<'a>| Some(Member { line, name: node_at(line.word(1), list, lookup)? });
-    upstream.all("server").filter_map(member).collect()
+    lookup: HostResolver<'_>,
+) -> Vec<MemberLine<'a>> {
+    let member = |line: &'a Directive<'a>| {
+        Some(MemberLine { line, name: node_at(line.word(1), list, lookup)? })
+    };
+    upstream.children_named("server").filter_map(member).collect()
 }
 
 /// Returns the change by which `upstream` gets its `members` from the file `servers`.
-pub(super) fn of(
-    texts: &Texts,
+pub(super) fn plan(
+    texts: &ConfigFiles,
     upstream: &Directive<'_>,
-    members: &[Member<'_>],
+    members: &[MemberLine<'_>],
     servers: &Path,
-) -> Takeover {
-    let hash = layout::method(upstream).filter(|it| it.word(0).ends_with("hash"));
-    let shares = hash.map(|_| shares(members)).unwrap_or_default();
+) -> UpstreamTakeover {
+    let hash = layout::balancing_method(upstream).filter(|it| it.word(0).ends_with("hash"));
+    let shares = hash.map(|_| hash_weights(members)).unwrap_or_default();
     let members = &Vec::from_iter(members.iter().map(|it| it.line));
     // A hash goes by the order of the servers.
     let replaced = members.first().filter(|_| hash.is_some());
     let include = format!("include {};", servers.display());
-    let mut takeover = Takeover { shares, ..Takeover::default() };
+    let mut takeover = UpstreamTakeover { shares, ..UpstreamTakeover::default() };
     for (file, old) in texts {
         let mut text = old.clone();
         for line in members.iter().rev().filter(|it| it.file == file) {
@@ -89,8 +94,9 @@ pub(super) fn of(
                 continue;
             }
             // A comment after the directive goes with it, unless the line has more.
-            let start =
-                old.get(..line.span.start).map_or(0, |it| it.rfind('\n').map_or(0, |at| at + 1));
+            let start = old
+                .get(..line.span.start)
+                .map_or(0, |before_line| before_line.rfind('\n').map_or(0, |at| at + 1));
             let end = old
                 .get(line.span.end..)
                 .and_then(|it| it.find('\n'))
@@ -106,8 +112,8 @@ pub(super) fn of(
             let mut lines =
                 if replaced.is_some() { String::new() } else { format!("{line_end}    {include}") };
             // A POST fails if its server closes the idle connection just then.
-            if upstream.all("keepalive").next().is_some()
-                && upstream.all("keepalive_timeout").next().is_none()
+            if upstream.children_named("keepalive").next().is_some()
+                && upstream.children_named("keepalive_timeout").next().is_none()
             {
                 lines += &format!("{line_end}    keepalive_timeout 1s;");
             }
@@ -115,14 +121,14 @@ pub(super) fn of(
         }
         takeover.files.extend((text != *old).then(|| (file.clone(), text)));
     }
-    let is_batons = |word: &&&str| BATONS.iter().any(|it| word.starts_with(it));
+    let is_managed = |word: &&&str| MANAGED_OPTIONS.iter().any(|it| word.starts_with(it));
     let options = members.first().into_iter().flat_map(|it| it.words.iter().skip(2));
     takeover.server_options =
-        options.filter(|it| !is_batons(it)).map(|it| (*it).to_owned()).collect();
-    for line in upstream.all("server") {
+        options.filter(|it| !is_managed(it)).map(|it| (*it).to_owned()).collect();
+    for line in upstream.children_named("server") {
         let (address, is_member) = (line.word(1), members.iter().any(|it| std::ptr::eq(*it, line)));
         let is_lost =
-            |word: &&&str| is_batons(word) && (hash.is_none() || !word.starts_with("weight="));
+            |word: &&&str| is_managed(word) && (hash.is_none() || !word.starts_with("weight="));
         takeover.warnings.extend(match line.words.iter().skip(2).find(is_lost) {
             Some(word) if is_member => Some(format!("{address} loses `{word}`: baton sets the weights of the group's servers")),
             Some(word) if !word.starts_with("weight=") => None,
@@ -130,14 +136,14 @@ pub(super) fn of(
             _ => Some(format!("{address} is no server of the group, and stays. The group's servers have weight=100 from now on: adapt its weight")),
         });
     }
-    takeover.warnings.extend(hash.and_then(|hash| moved_users(upstream, hash, members)));
+    takeover.warnings.extend(hash.and_then(|hash| rehash_warning(upstream, hash, members)));
     takeover
 }
 
 /// Returns the weight of each node, in the order of the lines.
-fn shares(members: &[Member<'_>]) -> Shares {
-    let mut shares = Shares::new();
-    for Member { line, name } in members {
+fn hash_weights(members: &[MemberLine<'_>]) -> HashWeights {
+    let mut shares = HashWeights::new();
+    for MemberLine { line, name } in members {
         let weight = line.words.iter().find_map(|it| it.strip_prefix("weight=")?.parse().ok());
         if shares.iter().all(|(known, _)| *known != name.name) {
             shares.push((name.name.clone(), weight.unwrap_or(1)));
@@ -147,20 +153,21 @@ fn shares(members: &[Member<'_>]) -> Shares {
 }
 
 /// Says why a hash will send some users to other servers than before.
-fn moved_users(
+fn rehash_warning(
     upstream: &Directive<'_>,
     hash: &Directive<'_>,
     members: &[&Directive<'_>],
 ) -> Option<String> {
     let [first, last] = [members.first()?, members.last()?].map(|it| it.span.start);
-    let between = upstream.all("server").filter(|it| (first..=last).contains(&it.span.start));
-    let has_names = members.iter().any(|it| it.word(1).parse::<SocketAddr>().is_err());
-    let why = match hash.words.contains(&"consistent") {
+    let between =
+        upstream.children_named("server").filter(|it| (first..=last).contains(&it.span.start));
+    let has_names = members.iter().any(|member| member.word(1).parse::<SocketAddr>().is_err());
+    let reason = match hash.words.contains(&"consistent") {
         true => has_names
             .then_some("it goes by the names of the servers, and baton writes their IP addresses"),
         false => (between.count() > members.len()).then_some(
             "it goes by the order of the servers, and another one stood between those of the group",
         ),
     };
-    why.map(|why| format!("{hash} sends some users to another server from now on: {why}"))
+    reason.map(|reason| format!("{hash} sends some users to another server from now on: {reason}"))
 }

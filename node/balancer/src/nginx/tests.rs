@@ -11,13 +11,13 @@ use baton_rollout::cluster::canary::Weight;
 use baton_rollout::cluster::group::Ports;
 use proptest::prelude::*;
 
-use super::files::{Files, Places, Servers, servers_in};
-use super::layout::Layout;
-use super::review::Review;
-use super::syntax::Texts;
-use super::{log, syntax, takeover};
+use super::files::{GroupFiles, GroupPaths, UpstreamServers, parse_servers};
+use super::layout::GroupLayout;
+use super::lint::ConfigLinter;
+use super::syntax::ConfigFiles;
+use super::{access_log, syntax, takeover};
 
-fn texts(site: &str) -> Texts {
+fn texts(site: &str) -> ConfigFiles {
     let site = site
         .replace("BATON", "include baton/web.conf;")
         .replace("COUNT", "include /etc/nginx/baton/web.count;");
@@ -36,24 +36,24 @@ fn texts(site: &str) -> Texts {
     .into()
 }
 
-fn places() -> Places {
-    Places::of(&"web".parse().unwrap())
+fn paths() -> GroupPaths {
+    GroupPaths::for_group(&"web".parse().unwrap())
 }
 
-fn layout(site: &str) -> Layout {
-    Layout::of(&syntax::read(&texts(site)), &places(), "/l/default")
+fn layout(site: &str) -> GroupLayout {
+    GroupLayout::from_config(&syntax::parse(&texts(site)), &paths(), "/l/default")
 }
 
 /// Returns web1 and web2, at 10.0.0.1:8000 and 10.0.0.2:8000.
 fn list() -> ServerList {
     let ports = Ports { service: Some(8000), ..Ports::default() };
-    let entry = |it| ServerListEntry {
-        node: NodeId([it; 32]),
-        host: format!("10.0.0.{it}"),
+    let entry = |number| ServerListEntry {
+        node: NodeId([number; 32]),
+        host: format!("10.0.0.{number}"),
         ip: None,
         ports,
     };
-    [1, 2].map(|it| (format!("web{it}").parse().unwrap(), entry(it))).into()
+    [1, 2].map(|number| (format!("web{number}").parse().unwrap(), entry(number))).into()
 }
 
 fn lookup(host: &str) -> Vec<IpAddr> {
@@ -63,15 +63,15 @@ fn lookup(host: &str) -> Vec<IpAddr> {
 /// Returns the logs that the include repeats; `None` if it has no log at all.
 fn logs(site: &str) -> Option<Vec<String>> {
     let logs = layout(&site.replace("LOGS", "/var/log/nginx")).logging.in_locations?.into_iter();
-    let words = |(log, sites): (super::site_logs::SiteLog, _)| {
+    let describe = |(log, sites): (super::log_placement::SiteLog, _)| {
         let name = log.path.replace("/var/log/nginx/", "");
         format!("{name} {} for {}", log.format.unwrap_or_default(), Vec::from_iter(sites).join(" "))
     };
-    Some(logs.map(words).collect())
+    Some(logs.map(describe).collect())
 }
 
 #[test]
-fn the_include_repeats_a_log_only_where_it_must_and_without_a_name_of_the_person() {
+fn include_repeats_a_log_only_if_needed_and_without_custom_names() {
     assert_eq!(logs("server { location / { BATON } }"), None);
     assert_eq!(logs("server { access_log LOGS/a; COUNT location / { BATON } }"), None);
     let named = "log_format f escape=json '$status'; server { access_log LOGS/a f buffer=9k; location ~ \"^/a{2}\" { BATON } }";
@@ -103,43 +103,43 @@ fn the_include_repeats_a_log_only_where_it_must_and_without_a_name_of_the_person
 }
 
 /// Returns the remarks on a block `server`, without their places.
-fn remarks(site: &str) -> Vec<String> {
+fn warnings(site: &str) -> Vec<String> {
     let site = format!(
         "upstream x {{ include baton/web.servers; }} upstream old {{ server web2:8000; }}\nserver {{ {site} }}"
     );
-    let (texts, places, list) = (texts(&site), &places(), &list());
-    let config = &syntax::read(&texts);
-    let layout = &Layout::of(config, places, "/l/default");
-    let review = Review {
+    let (texts, places, list) = (texts(&site), &paths(), &list());
+    let config = &syntax::parse(&texts);
+    let layout = &GroupLayout::from_config(config, places, "/l/default");
+    let review = ConfigLinter {
         config,
-        places,
+        paths: places,
         layout,
         list,
         lookup: &lookup,
         default_log: "/l/default",
         has_cookie: false,
     };
-    let words = |it: BalancerConfigWarning| {
-        format!("{:?}: {}", it.effect, it.fix).replace(" (/etc/nginx/sites/shop:2)", "")
+    let describe = |warning: BalancerConfigWarning| {
+        format!("{:?}: {}", warning.effect, warning.fix).replace(" (/etc/nginx/sites/shop:2)", "")
     };
-    review.remarks().into_iter().map(words).collect()
+    review.warnings().into_iter().map(describe).collect()
 }
 
 #[test]
-fn a_site_without_a_fault_gets_no_remark() {
+fn correct_site_gets_no_warning() {
     for site in [
         "proxy_set_header Host $http_host; error_page 502 /e; location / { BATON } location = /ico { access_log off; }",
         "location / { proxy_set_header X-Own 1; BATON } location /other { proxy_pass http://10.0.0.1:9000; }",
         "set $to http://x; location / { proxy_pass $to; }",
         "error_page 404 /e; location / { proxy_pass http://x$request_uri; } location /e { access_log off; }",
     ] {
-        assert_eq!(remarks(site), [""; 0], "{site}");
+        assert_eq!(warnings(site), [""; 0], "{site}");
     }
 }
 
 #[test]
-fn each_remark_has_its_edit() {
-    for (site, remark) in [
+fn each_warning_suggests_a_fix() {
+    for (site, expected) in [
         ("", "Unused: write into a location"),
         (
             "location / { BATON limit_except GET { proxy_pass http://old; } }",
@@ -176,30 +176,31 @@ fn each_remark_has_its_edit() {
             "Uncounted: after `access_log /l/f;`",
         ),
     ] {
-        let said = remarks(site);
-        assert!(said.len() == 1 && said[0].starts_with(remark), "{site}: {said:?}");
+        let actual = warnings(site);
+        assert!(actual.len() == 1 && actual[0].starts_with(expected), "{site}: {actual:?}");
     }
 }
 
 #[test]
-fn only_a_person_s_own_method_counts() {
-    let of = |lines| {
+fn only_a_custom_balancing_method_counts() {
+    let parse = |lines| {
         layout(&format!("upstream shop {{ include /etc/nginx/baton/web.servers; {lines} }}"))
     };
-    assert_eq!((of("").upstream.as_deref(), of("").method), (Some("shop"), None));
-    assert_eq!(of("least_conn;").method.as_deref(), Some("least_conn"));
-    assert!(of("server sorry backup;").refuses_cookie);
+    assert_eq!((parse("").upstream.as_deref(), parse("").method), (Some("shop"), None));
+    assert_eq!(parse("least_conn;").method.as_deref(), Some("least_conn"));
+    assert!(parse("server sorry backup;").rejects_cookie);
 }
 
-fn take_over(site: &str) -> takeover::Takeover {
+fn take_over(site: &str) -> takeover::UpstreamTakeover {
     let texts = texts(site);
-    let config = syntax::read(&texts);
-    let upstream = config.all("http").flat_map(|it| it.all("upstream")).next().unwrap();
-    takeover::of(&texts, upstream, &takeover::members(upstream, &list(), &lookup), "/s".as_ref())
+    let config = syntax::parse(&texts);
+    let upstream =
+        config.children_named("http").flat_map(|it| it.children_named("upstream")).next().unwrap();
+    takeover::plan(&texts, upstream, &takeover::members(upstream, &list(), &lookup), "/s".as_ref())
 }
 
 #[test]
-fn a_hash_keeps_the_place_of_its_servers_or_says_that_users_move() {
+fn hash_takeover_keeps_the_server_order_or_warns_that_users_move() {
     let change = take_over(
         "upstream a { ip_hash; server other; server web2:8000 weight=3; server web1:8000; }",
     );
@@ -217,7 +218,7 @@ fn a_hash_keeps_the_place_of_its_servers_or_says_that_users_move() {
 }
 
 #[test]
-fn an_upstream_keeps_all_but_the_servers_of_the_group() {
+fn takeover_replaces_only_the_servers_of_the_group() {
     let site = "upstream shop {\r\n  server web1:8000 weight=2 max_conns=9; # one\r\n  server \"10.0.0.1:8000\"; keepalive 4;\r\n  server web1:9000 backup;\r\n}";
     let change = take_over(site);
     assert_eq!(
@@ -228,43 +229,44 @@ fn an_upstream_keeps_all_but_the_servers_of_the_group() {
 }
 
 #[test]
-fn a_later_daemon_reads_the_servers_back() {
+fn server_list_round_trips_through_its_file() {
     let server = |name: &str, at: &str, weight: Option<u8>| {
         (name.parse().unwrap(), (at.parse().unwrap(), weight.map(Weight)))
     };
-    let servers = Servers::from([
+    let servers = UpstreamServers::from([
         server("web1", "10.0.0.1:80", Some(11)),
         server("web1:2", "10.0.0.1:81", None),
         server("web2", "[::1]:80", None),
     ]);
     for method in [None, Some("ip_hash".to_owned())] {
-        let (group, layout) = (&"web".parse().unwrap(), &Layout { method, ..Layout::default() });
-        let files = Files {
+        let (group, layout) =
+            (&"web".parse().unwrap(), &GroupLayout { method, ..GroupLayout::default() });
+        let files = GroupFiles {
             group,
             upstream: "x",
             server_options: &[],
             shares: &[],
             has_cookie: true,
-            is_closed: false,
+            in_maintenance: false,
             layout,
             servers: &servers,
             site: None,
-            health: super::Health::default(),
-            own: &Default::default(),
+            health: super::HealthSource::default(),
+            custom: &Default::default(),
             sources: &Default::default(),
         };
-        assert_eq!(servers_in(&files.servers()), servers);
+        assert_eq!(parse_servers(&files.render_servers()), servers);
     }
 }
 
 #[test]
-fn only_a_file_that_the_other_release_has_excuses_a_404() {
+fn not_found_is_ignored_only_if_the_other_release_has_the_file() {
     let counted = |second: u16| {
         let line = format!(
             "10.0.0.1:80 : 10.0.0.2:80|404 : {second} |-|-|{second}|other-release-0-of-x|GET /a.css"
         );
         Vec::from_iter(
-            log::counts(&line, "x")
+            access_log::count_lines(&line, "x")
                 .into_iter()
                 .map(|(at, ended)| (at.to_string(), ended.count.refused)),
         )
@@ -275,21 +277,21 @@ fn only_a_file_that_the_other_release_has_excuses_a_404() {
 
 #[test]
 fn each_attempt_counts_for_its_server() {
-    let counts = log::counts(
+    let counts = access_log::count_lines(
         "10.0.0.1:80, [::1]:80|502, 200\n10.0.0.1:80|-\n-|-\nbaton-web|502\n[::1]:80 : 10.0.0.1:80|404 : 200\n\
          10.0.0.1:80|- |-|3.0|499|x\n10.0.0.1:80|500 |0.1|0.1|500|other\n10.0.0.1:80 : [::1]:80|504 : 200 |- : 1|9 : 1|504|other\n",
         "x",
     );
-    let of = |at: &str| counts[&at.parse::<SocketAddr>().unwrap()].count;
+    let parse = |at: &str| counts[&at.parse::<SocketAddr>().unwrap()].count;
     assert_eq!(
-        of("10.0.0.1:80"),
+        parse("10.0.0.1:80"),
         RequestCount::new(1, 2) + Details { unanswered: 1, ..Details::default() }.into()
     );
-    assert_eq!(of("[::1]:80"), RequestCount { refused: 1, ..RequestCount::new(2, 0) });
+    assert_eq!(parse("[::1]:80"), RequestCount { refused: 1, ..RequestCount::new(2, 0) });
 }
 
 #[test]
-fn a_stream_is_quick_and_304_is_no_redirect() {
+fn long_stream_is_not_slow_and_304_is_not_a_redirect() {
     let lines = [
         "101 |0.015|600.0|101|x|GET /chat",
         "304 |0.015|0.015|304|x|GET /",
@@ -298,9 +300,11 @@ fn a_stream_is_quick_and_304_is_no_redirect() {
         "- |-|0.2;;|499|x|GET /search",
         "- |-|30.0;;|499|x|GET /item/7",
     ];
-    let mut counts =
-        log::counts(&String::from_iter(lines.map(|it| format!("10.0.0.1:80|{it}\n"))), "x");
-    let log::Ended { count, routes } = counts.pop_first().unwrap().1;
+    let mut counts = access_log::count_lines(
+        &String::from_iter(lines.map(|it| format!("10.0.0.1:80|{it}\n"))),
+        "x",
+    );
+    let access_log::FinishedRequests { count, routes } = counts.pop_first().unwrap().1;
     assert_eq!(
         (count.details.slow, count.details.redirected, count.typical_milliseconds()),
         (1, 1, Some(101))
@@ -320,7 +324,8 @@ fn a_stream_is_quick_and_304_is_no_redirect() {
 #[test]
 fn a_log_is_counted_once_across_a_rotation_and_stays_small() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, line, mut log) = (dir.path().join("log"), "10.0.0.1:80|200\n", log::Log::default());
+    let (path, line, mut log) =
+        (dir.path().join("log"), "10.0.0.1:80|200\n", access_log::AccessLogReader::default());
     let mut after = |text: String| {
         std::fs::write(&path, text).unwrap();
         log.read(&path, "x").unwrap().into_values().map(|it| it.count.served).sum::<u64>()
@@ -342,8 +347,8 @@ proptest! {
     #[test]
     fn each_directive_of_any_text_lies_in_its_span(site in r#"([a$é#;{}"'\\ \n]|include sites/\*;){0,40}"#) {
         let texts = texts(&site);
-        let config = syntax::read(&texts);
-        for directive in config.all("http").flat_map(|it| &it.block).filter(|it| it.file == texts[1].0) {
+        let config = syntax::parse(&texts);
+        for directive in config.children_named("http").flat_map(|it| &it.block).filter(|it| it.file == texts[1].0) {
             prop_assert!(directive.words.iter().all(|word| site[directive.span.clone()].contains(word)));
         }
     }

@@ -3,29 +3,29 @@
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_source::upload;
 
-use super::layers::Layers;
+use super::layers::ImageLayers;
 use super::taint;
 
 /// Returns the files and directories, apart from those of [`baton_host::build_caches`].
-pub fn places(group: &GroupName) -> Vec<PathBuf> {
+pub fn paths(group: &GroupName) -> Vec<PathBuf> {
     let keys = Path::new(taint::DIRECTORY).join(group.as_str());
-    let turns = ["queue", "last"]
-        .map(|ending| Path::new(upload::cache::DIRECTORY).join(format!("{group}.{ending}")));
-    Layers::scratch_entries(group)
+    let lock_files = ["queue", "last"]
+        .map(|ending| Path::new(upload::cache::UPLOAD_CACHE_DIR).join(format!("{group}.{ending}")));
+    ImageLayers::scratch_entries(group)
         .into_iter()
-        .chain(Layers::places(group))
+        .chain(ImageLayers::paths(group))
         .chain([keys])
-        .chain(turns)
+        .chain(lock_files)
         .collect()
 }
 
-/// Removes the layers from an engine. Their list is among the [`places`].
+/// Removes the layers from an engine. Their list is among the [`paths`].
 ///
 /// # Errors
 /// The engine refuses.
-pub async fn remove_layers(engine: Engine, group: &GroupName) -> Result<(), String> {
-    Layers::remove_all(engine, group).await
+pub async fn remove_layers(engine: ContainerEngine, group: &GroupName) -> Result<(), String> {
+    ImageLayers::remove_all(engine, group).await
 }

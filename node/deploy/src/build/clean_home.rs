@@ -5,10 +5,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::remove;
 
-use super::installed::{discard, is_directory};
+use super::install_cache::{discard, is_directory};
 
 /// Home of a group's builds, and the places to which its caches move.
 pub(super) struct CleanHome {
@@ -18,22 +18,22 @@ pub(super) struct CleanHome {
     former: PathBuf,
     /// Has the caches while they move in either direction. The home then has the rest of them.
     moving: PathBuf,
-    kept: PathBuf,
+    install_dir: PathBuf,
 }
 
 impl CleanHome {
-    /// `kept` is the directory of the group's installation.
-    pub(super) fn new(home: PathBuf, user: u32, kept: &Path) -> Self {
-        let (former, moving) = (kept.join("former-home"), kept.join("moving-home"));
-        Self { home, user, former, moving, kept: kept.to_owned() }
+    /// `install_dir` is the directory of the group's installation.
+    pub(super) fn new(home: PathBuf, user: u32, install_dir: &Path) -> Self {
+        let (former, moving) = (install_dir.join("former-home"), install_dir.join("moving-home"));
+        Self { home, user, former, moving, install_dir: install_dir.to_owned() }
     }
 
     /// Sets aside what the builds have made.
     pub(super) fn begin(&self) -> io::Result<()> {
-        Access::Private.directory(&self.moving)?;
-        for path in remove::partition(&self.home, self.user)?.made {
+        FileAccess::Private.ensure_directory(&self.moving)?;
+        for path in remove::list_by_owner(&self.home, self.user)?.owned {
             let aside = self.moving.join(&path);
-            aside.parent().map_or(Ok(()), |parent| Access::Private.directory(parent))?;
+            aside.parent().map_or(Ok(()), |parent| FileAccess::Private.ensure_directory(parent))?;
             match fs::rename(self.home.join(&path), aside) {
                 // The home lies on another disk, so there is no way back.
                 Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
@@ -47,13 +47,13 @@ impl CleanHome {
 
     /// Deletes what was set aside, if anything.
     pub(super) fn commit(&self) -> io::Result<()> {
-        discard(&self.kept, &self.former)
+        discard(&self.install_dir, &self.former)
     }
 
     /// Brings the former caches back, if a clean installation has failed or was killed.
     pub(super) fn roll_back(&self) -> io::Result<()> {
         if self.former.exists() {
-            remove::made_by(&self.home, self.user)?;
+            remove::owned_by(&self.home, self.user)?;
             fs::rename(&self.former, &self.moving)?;
         }
         if self.moving.exists() && self.home.exists() {
@@ -81,7 +81,7 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use super::super::installed::tests::run;
+    use super::super::install_cache::tests::run;
     use super::*;
 
     #[test]

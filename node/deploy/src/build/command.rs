@@ -9,16 +9,16 @@ use baton_base::path::SafePath;
 use baton_spec::runtime::RuntimeTool;
 
 use super::runtime;
-use super::unit::{self, Job};
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
-use baton_api::wall_clock::since_1970;
-use baton_files::access::Access;
+use super::unit::{self, BuildContext};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::wall_clock::unix_time;
+use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::{build_caches, user};
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
-const CACHE: &str = "baton";
+const CACHE_DIRECTORY: &str = "baton";
 
 /// Script around each step. systemd counts an end by SIGTERM as a success, and the trap makes it a failure.
 const SCRIPT: &str = r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit"#;
@@ -33,7 +33,7 @@ const COPY_LINKED: &str = r#"-xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" 
 const MAKE_RELATIVE: &str = r#"-lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} + -o"#;
 
 /// Restrictions of a build.
-const SETTINGS: [&str; 15] = [
+const SANDBOX_SETTINGS: [&str; 15] = [
     "NoNewPrivileges=yes",
     "RestrictSUIDSGID=yes",
     "CapabilityBoundingSet=",
@@ -54,45 +54,46 @@ const SETTINGS: [&str; 15] = [
 
 /// Step of a build.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum BuildStep {
     /// The runtimes and the dependencies. Later versions take the result, so this step is told none.
     Install,
     Build,
 }
 
 /// Surroundings in which the steps of a build run.
-pub(super) struct Shell<'a> {
-    pub(super) caller: &'a Caller,
-    pub(super) job: &'a Job<'a>,
+pub(super) struct BuildSandbox<'a> {
+    pub(super) context: &'a ClientContext,
+    pub(super) job: &'a BuildContext<'a>,
     /// Place at which each step sees its files.
     pub(super) directory: &'a Path,
     pub(super) user: String,
-    pub(super) runtimes: Option<runtime::Wrapper>,
+    pub(super) runtimes: Option<runtime::RuntimeWrapper>,
     tools: &'a BTreeMap<RuntimeTool, String>,
 }
 
-impl<'a> Shell<'a> {
+impl<'a> BuildSandbox<'a> {
     /// Makes the user of the build, and gives the sources to it.
     pub(super) async fn new(
-        caller: &'a Caller,
-        job: &'a Job<'a>,
+        context: &'a ClientContext,
+        job: &'a BuildContext<'a>,
         directory: &'a Path,
         tools: &'a BTreeMap<RuntimeTool, String>,
-    ) -> Result<Self, Failed> {
-        let runtimes = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
-        let user = user::of_builds(job.group.as_str());
-        user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
+    ) -> Result<Self, CommandError> {
+        let runtimes = runtime::wrapper(context, tools, directory, &job.read_variables()?).await?;
+        let user = user::build_user(job.group.as_str());
+        user::ensure(&user)
+            .map_err(|error| CommandError::error(format!("the user {user}: {error}")))?;
         build_caches::take_over_home(job.group).map_err(|error| {
-            Failed::error(format!("{}: {error}", build_caches::home(job.group).display()))
+            CommandError::error(format!("{}: {error}", build_caches::home(job.group).display()))
         })?;
         if build_caches::home(job.group).is_symlink() {
-            caller.console.warn(&format!(
+            context.console.warn(&format!(
                 "warning: {} is a link, which systemd may refuse with exit code 239. To put the caches on another disk, use a bind mount",
                 build_caches::home(job.group).display()
             ));
         }
-        let shell = Self { caller, job, directory, user, runtimes, tools };
-        shell.give(job.checkout).map(|()| shell)
+        let sandbox = Self { context, job, directory, user, runtimes, tools };
+        sandbox.chown(job.checkout).map(|()| sandbox)
     }
 
     /// Returns the home directory, in which pip, npm, cargo and others keep their downloads.
@@ -103,14 +104,14 @@ impl<'a> Shell<'a> {
     /// Runs a command among `files` until it ends. Returns the exact versions of the tools.
     pub(super) async fn run(
         &self,
-        step: Step,
+        step: BuildStep,
         files: &Path,
         command: &[String],
-    ) -> Result<BTreeMap<String, String>, Failed> {
+    ) -> Result<BTreeMap<String, String>, CommandError> {
         let (job, mut script) = (self.job, SCRIPT.to_owned());
-        let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
-        settings.extend(self.confinement().into_iter().chain(self.own_settings(files)));
-        if step == Step::Build {
+        let mut settings = Vec::from_iter(SANDBOX_SETTINGS.map(str::to_owned));
+        settings.extend(self.confinement().into_iter().chain(self.build_settings(files)));
+        if step == BuildStep::Build {
             let relative = if self.runtimes.is_some() { MAKE_RELATIVE } else { "" };
             script =
                 format!("{script}\nfind . -type l -lname '/*' \\( {relative} {COPY_LINKED} \\)");
@@ -119,23 +120,23 @@ impl<'a> Shell<'a> {
         }
         settings
             .extend(job.variables_file().map(|file| format!("EnvironmentFile={}", file.display())));
-        let mut words = Vec::from(["/bin/sh", "-c", &script, "sh"].map(str::to_owned));
+        let mut args = Vec::from(["/bin/sh", "-c", &script, "sh"].map(str::to_owned));
         if let Some(runtimes) = &self.runtimes {
-            words.extend_from_slice(&runtimes.words);
-            words.push(if step == Step::Build { "build" } else { "install" }.to_owned());
+            args.extend_from_slice(&runtimes.args);
+            args.push(if step == BuildStep::Build { "build" } else { "install" }.to_owned());
         }
-        words.extend_from_slice(command);
+        args.extend_from_slice(command);
         let mut versions = BTreeMap::new();
-        let ran = unit::run(self.caller, job, &settings, &words, |line| {
-            runtime::note(line, self.tools, &mut versions)
+        let ran = unit::run(self.context, job, &settings, &args, |line| {
+            runtime::record_version(line, self.tools, &mut versions)
         });
         ran.await.map_err(|it| runtime::with_advice(it, &versions))?;
         Ok(versions)
     }
 
     /// Returns the settings of a step that sees the finished build, and can neither write there nor reach a network.
-    pub(super) fn sealed_settings(&self) -> Vec<String> {
-        let own = [
+    pub(super) fn read_only_settings(&self) -> Vec<String> {
+        let extra = [
             "PrivateNetwork=yes".to_owned(),
             // This also holds where systemd may not make a network namespace. asyncio needs a pair of sockets.
             "RestrictAddressFamilies=AF_UNIX".to_owned(),
@@ -146,63 +147,68 @@ impl<'a> Shell<'a> {
                 self.directory.display()
             ),
         ];
-        SETTINGS.map(str::to_owned).into_iter().chain(self.confinement()).chain(own).collect()
+        SANDBOX_SETTINGS
+            .map(str::to_owned)
+            .into_iter()
+            .chain(self.confinement())
+            .chain(extra)
+            .collect()
     }
 
     /// Returns the user and the directory of each step, and hides the daemon from it.
     fn confinement(&self) -> [String; 4] {
         [
             format!("User={}", self.user),
-            format!("InaccessiblePaths=-{}", self.caller.socket.display()),
-            format!("TemporaryFileSystem={}:ro", self.caller.data_dir.display()),
+            format!("InaccessiblePaths=-{}", self.context.socket.display()),
+            format!("TemporaryFileSystem={}:ro", self.context.data_dir.display()),
             format!("WorkingDirectory={}", self.directory.display()),
         ]
     }
 
     /// Returns the settings that differ from build to build.
-    fn own_settings(&self, files: &Path) -> [String; 5] {
+    fn build_settings(&self, files: &Path) -> [String; 5] {
         let (home, directory) = (self.home(), self.directory.display());
         [
-            format!("CacheDirectory={CACHE}/{}", self.job.group),
+            format!("CacheDirectory={CACHE_DIRECTORY}/{}", self.job.group),
             format!("Environment=HOME={}", home.display()),
             // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
             format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home={}", home.display()),
             // Python then writes bytecode that stays valid on other servers, where the files have other times.
-            format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
+            format!("Environment=SOURCE_DATE_EPOCH={}", unix_time().as_secs()),
             format!("BindPaths={}:{directory}", files.display()),
         ]
     }
 
     /// Gives files to the user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
-    pub(super) fn give(&self, files: &Path) -> Result<(), Failed> {
-        let given =
+    pub(super) fn chown(&self, files: &Path) -> Result<(), CommandError> {
+        let output =
             Command::new("chown").args(["-hR", &format!("{}:", self.user)]).arg(files).output();
-        let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
-        let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
-        given.status.success().then_some(()).ok_or_else(failed)
+        let output = output.map_err(|error| CommandError::error(format!("chown: {error}")))?;
+        let failed = || CommandError::error(String::from_utf8_lossy(&output.stderr).trim());
+        output.status.success().then_some(()).ok_or_else(failed)
     }
 }
 
 /// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.
-pub(super) fn output(
+pub(super) fn prepare_output(
     checkout: &Path,
     inside: Option<&SafePath>,
     definition: &str,
-) -> Result<PathBuf, Failed> {
+) -> Result<PathBuf, CommandError> {
     let Some(inside) = inside else { return Ok(checkout.to_owned()) };
-    let checkout = checkout.canonicalize().map_err(Failed::error)?;
+    let checkout = checkout.canonicalize().map_err(CommandError::error)?;
     let output = checkout.join(inside);
     // The path changes if any part of it is a link.
     if !output.is_dir() || output.canonicalize().ok().as_ref() != Some(&output) {
-        return Err(Failed::refused(format!(
+        return Err(CommandError::refused(format!(
             "the build has made no directory {inside}, which build.output in its baton.toml names"
         )));
     }
     // This fails if there is a link of that name.
-    match Access::Public.new_file(output.join(SERVICE_FILE)) {
-        Ok(mut file) => file.write_all(definition.as_bytes()).map_err(Failed::error)?,
+    match FileAccess::Public.create_new_file(output.join(SERVICE_FILE)) {
+        Ok(mut file) => file.write_all(definition.as_bytes()).map_err(CommandError::error)?,
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(Failed::error(format!("{}: {error}", output.display()))),
+        Err(error) => return Err(CommandError::error(format!("{}: {error}", output.display()))),
     }
     Ok(output)
 }
@@ -214,10 +220,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_link_of_a_build_leads_out_of_its_files() {
+    fn output_directory_follows_no_link_out_of_the_checkout() {
         let (checkout, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let checkout = checkout.path().canonicalize().unwrap();
-        let output = |inside: &str| output(&checkout, Some(&inside.parse().unwrap()), "text");
+        let output =
+            |inside: &str| prepare_output(&checkout, Some(&inside.parse().unwrap()), "text");
         assert!(output("dist").unwrap_err().message.contains("no directory dist"));
         std::fs::create_dir(checkout.join("dist")).unwrap();
         assert_eq!(output("dist").unwrap(), checkout.join("dist"));

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use baton_base::collect::CollectTree as _;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::remove::tree as remove;
 use baton_host::kernel;
 use ignore::WalkBuilder;
 
-use super::installed::{copy, is_directory, is_inside};
+use super::install_cache::{copy, is_directory, is_inside};
 
 /// Name of the caches' directory, beside the installation of a group.
 pub(super) const DIRECTORY: &str = "compilers";
@@ -59,13 +59,13 @@ pub(super) struct CompilerCaches {
     /// Tops of the projects in the checkout, each with a pattern of its caches.
     patterns: Vec<(PathBuf, &'static str)>,
     /// Paths like those of a cache that are part of the sources or the installation.
-    foreign: Vec<PathBuf>,
+    preexisting: Vec<PathBuf>,
     key: String,
 }
 
 impl CompilerCaches {
-    /// Looks at the sources, before the installed files join them. `kept` has the group's installation.
-    pub(super) fn find(kept: &Path, checkout: &Path) -> io::Result<Self> {
+    /// Looks at the sources, before the installed files join them. `install_dir` has the group's installation.
+    pub(super) fn find(install_dir: &Path, checkout: &Path) -> io::Result<Self> {
         let files = |depth| {
             let mut walk = WalkBuilder::new(checkout);
             walk.standard_filters(false).max_depth(depth);
@@ -85,8 +85,8 @@ impl CompilerCaches {
         // build are older than that build's cache, and would be released with its code.
         let now = SystemTime::now();
         files(None).try_for_each(|file| File::open(file.path())?.set_modified(now))?;
-        let (directory, checkout) = (kept.join(DIRECTORY), checkout.to_owned());
-        Ok(Self { directory, checkout, patterns, foreign: Vec::new(), key: String::new() })
+        let (directory, checkout) = (install_dir.join(DIRECTORY), checkout.to_owned());
+        Ok(Self { directory, checkout, patterns, preexisting: Vec::new(), key: String::new() })
     }
 
     /// Moves the caches of the last build among the sources, if that build had the same `key`.
@@ -98,7 +98,7 @@ impl CompilerCaches {
             patches.iter().map(|path| super::sources::hash(path)).collect();
         let key =
             format!("{key} {:?}", patches.map_err(|failed| io::Error::other(failed.message))?);
-        (self.foreign, self.key) = (self.caches_in(&self.checkout), key.clone());
+        (self.preexisting, self.key) = (self.caches_in(&self.checkout), key.clone());
         let (files, key_file) = (self.directory.join(FILES), self.directory.join(KEY));
         if fs::read_to_string(&key_file).is_ok_and(|stored| stored == key) {
             remove(&key_file)?;
@@ -121,14 +121,14 @@ impl CompilerCaches {
         if caches.is_empty() {
             return Ok(());
         }
-        let saved = Access::Private
-            .directory(&files)
+        let saved = FileAccess::Private
+            .ensure_directory(&files)
             .and_then(|()| {
                 caches.iter().try_for_each(|cache| transfer(&self.checkout, &files, cache))
             })
             // A compiler would trust a file that a power cut has left incomplete.
             .and_then(|()| kernel::sync_file_system(&File::open(&files)?))
-            .and_then(|()| Access::Private.write(self.directory.join(KEY), &self.key));
+            .and_then(|()| FileAccess::Private.write(self.directory.join(KEY), &self.key));
         // A cache may hold secrets of the build, so it also stays out of the release if it cannot be kept.
         caches.iter().try_for_each(|cache| remove(self.checkout.join(cache))).and(saved)
     }
@@ -156,7 +156,7 @@ impl CompilerCaches {
             caches.extend(paths);
         }
         caches.retain(|path| {
-            root.join(path).symlink_metadata().is_ok() && !self.foreign.contains(path)
+            root.join(path).symlink_metadata().is_ok() && !self.preexisting.contains(path)
         });
         caches.sort();
         caches.dedup_by(|inner, outer| inner.starts_with(outer));
@@ -164,9 +164,9 @@ impl CompilerCaches {
     }
 }
 
-/// Deletes the caches beside the installation in `kept`.
-pub(super) fn discard(kept: &Path) -> io::Result<()> {
-    super::installed::discard(kept, &kept.join(DIRECTORY))
+/// Deletes the caches beside the installation in `install_dir`.
+pub(super) fn discard(install_dir: &Path) -> io::Result<()> {
+    super::install_cache::discard(install_dir, &install_dir.join(DIRECTORY))
 }
 
 /// Gives `to` a path of `from`, unless a file or a link is in its way. `from` may keep a copy.
@@ -175,10 +175,10 @@ fn transfer(from: &Path, to: &Path, path: &Path) -> io::Result<()> {
     for name in path.parent().into_iter().flatten() {
         parent.push(name);
         match parent.symlink_metadata() {
-            Ok(found) if found.is_dir() => {}
+            Ok(metadata) if metadata.is_dir() => {}
             Ok(_) => return Ok(()),
             Err(_) => {
-                Access::Public.new_directory(&parent)?;
+                FileAccess::Public.create_new_directory(&parent)?;
                 lchown(&parent, Some(owner.uid()), Some(owner.gid()))?;
             }
         }
@@ -194,7 +194,7 @@ fn transfer(from: &Path, to: &Path, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::installed::tests::run;
+    use super::super::install_cache::tests::run;
     use super::*;
 
     /// Returns the output of a build, and the files of its release.
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compiler_keeps_its_cache_for_the_same_key_and_never_its_fetched_data() {
+    fn cache_is_restored_for_the_same_key_but_fetched_data_is_not() {
         let root = tempfile::tempdir().unwrap();
         let command =
             "mkdir -p app/.next/cache && cd app/.next/cache && mkdir -p webpack fetch-cache
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_at_the_place_of_a_cache_stay_and_no_link_is_followed() {
+    fn sources_at_a_cache_path_stay_and_no_link_is_followed() {
         let root = tempfile::tempdir().unwrap();
         run(root.path(), "mkdir -p outside/cache empty; echo foreign >outside/cache/file");
         let build = |sources: &str, command: &str| {

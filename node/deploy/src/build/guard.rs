@@ -10,9 +10,9 @@ use baton_base::id::GroupName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::{CommandError, Exit};
 use baton_api::systemctl::systemctl;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_service::systemd::environment;
 
 /// Script of the guard. At the first line or the end of its input, it stops the unit `$0`, deletes the variables in `$2` if nobody has
@@ -21,55 +21,59 @@ const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop
 exec >/dev/null 2>&1; read -r never; rm -rf -- "$1""#;
 
 /// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
-pub(super) fn unit_of(group: &impl Display) -> String {
+pub(super) fn unit_name(group: &impl Display) -> String {
     format!("baton-build@{group}.service")
 }
 
 /// Returns the directory in memory with the files that an engine gets for a build.
-pub(super) fn handed_to_engine(group: &GroupName) -> PathBuf {
-    environment::of_builds(group.as_str()).with_extension("files")
+pub(super) fn engine_input_dir(group: &GroupName) -> PathBuf {
+    environment::build_env_file(group.as_str()).with_extension("files")
 }
 
-fn lock_of(unit: &str) -> String {
+fn lock_path(unit: &str) -> String {
     format!("/run/{unit}.lock")
 }
 
 /// Returns whether a build for a group runs on this server, or is being stopped.
-pub(crate) fn is_under_way(group: &GroupName) -> bool {
-    File::open(lock_of(&unit_of(group)))
+pub(crate) fn is_in_progress(group: &GroupName) -> bool {
+    File::open(lock_path(&unit_name(group)))
         .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 /// Guard of one build. Until it has stopped that build, no other build of the group can run.
-pub(super) struct Guard(Child);
+pub(super) struct BuildGuard(Child);
 
-impl Guard {
-    pub(super) fn start(group: &GroupName, checkout: &Path) -> Result<Self, Failed> {
-        let unit = &unit_of(group);
-        let path = lock_of(unit);
-        let lock = Access::Private.file(&path);
-        let lock = lock.map_err(|error| Failed::error(format!("{path}: {error}")))?;
+impl BuildGuard {
+    pub(super) fn start(group: &GroupName, checkout: &Path) -> Result<Self, CommandError> {
+        let unit = &unit_name(group);
+        let path = lock_path(unit);
+        let lock = FileAccess::Private.create_file(&path);
+        let lock = lock.map_err(|error| CommandError::error(format!("{path}: {error}")))?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => Failed {
+            TryLockError::WouldBlock => CommandError {
                 message:
                     "another build for this group is under way on this server; wait for its end"
                         .to_owned(),
                 exit: Exit::Conflict,
             },
-            TryLockError::Error(error) => Failed::error(format!("{path}: {error}")),
+            TryLockError::Error(error) => CommandError::error(format!("{path}: {error}")),
         })?;
         // An earlier command may have been killed together with its guard. These fail if there is no such unit.
         let _ = systemctl(&["stop", unit]).and_then(|()| systemctl(&["reset-failed", unit]));
         let guard = Command::new("sh")
             .args(["-c", SCRIPT, unit])
-            .args([checkout, &environment::of_builds(group.as_str()), &handed_to_engine(group)])
+            .args([
+                checkout,
+                &environment::build_env_file(group.as_str()),
+                &engine_input_dir(group),
+            ])
             .stdin(Stdio::piped())
             // The lock is held as long as any process has the file open.
             .stdout(lock)
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn();
-        guard.map(Self).map_err(|error| Failed::error(format!("sh: {error}")))
+        guard.map(Self).map_err(|error| CommandError::error(format!("sh: {error}")))
     }
 
     /// Returns once no process of the build is left. Its files stay until the guard is dropped.

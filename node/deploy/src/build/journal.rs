@@ -5,12 +5,12 @@ use std::process::{Child, Command, Stdio};
 
 use baton_base::id::GroupName;
 
-use baton_service::output::unit_of_builds;
+use baton_service::output::build_log_unit;
 
 /// Writer to the journal, under a unit that names the group.
-pub(super) struct Journal(Option<Child>);
+pub(super) struct JournalWriter(Option<Child>);
 
-impl Journal {
+impl JournalWriter {
     /// Begins the copy. A build goes on without one, as its command prints each line.
     pub(super) fn open(group: &GroupName) -> Self {
         let mut command = Command::new("systemd-run");
@@ -18,7 +18,7 @@ impl Journal {
             "--quiet",
             "--collect",
             "--pipe",
-            &format!("--unit={}", unit_of_builds(group)),
+            &format!("--unit={}", build_log_unit(group)),
         ]);
         command.args(["systemd-cat", "--identifier=build", "--level-prefix=false"]);
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok())
@@ -32,7 +32,7 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for JournalWriter {
     /// Closes the input, which ends the unit.
     fn drop(&mut self) {
         self.0.as_mut().map(Child::wait);

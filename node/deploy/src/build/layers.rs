@@ -12,25 +12,25 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use baton_api::exit::Failed;
-use baton_files::access::Access;
-use baton_files::engine::Engine;
+use baton_api::exit::CommandError;
+use baton_files::access::FileAccess;
+use baton_files::engine::ContainerEngine;
 use baton_files::file::replace_private;
 
 /// Place of each group's list and scratch files, beside the caches of builds by a command. No group has a + in its name.
 const DIRECTORY: &str = "/var/cache/baton/+images";
 
 /// Builds for which an unused entry stays in Docker's cache. Docker records no use of a stage that it can skip as a whole.
-const KEPT_FOR_BUILDS: u32 = 5;
+const IDLE_BUILDS_MAX: u32 = 5;
 
 /// Entries that one command removes.
-const REMOVED_MAX: usize = 1000;
+const REMOVE_BATCH_MAX: usize = 1000;
 
 /// Layers of one group, during a build.
-pub(super) struct Layers {
-    engine: Engine,
+pub(super) struct ImageLayers {
+    engine: ContainerEngine,
     group: GroupName,
-    begun: Timestamp,
+    started: Timestamp,
     /// Part of each key in Docker's cache, which a successful clean build replaces. Otherwise groups would share
     /// their layers, and a reverted commit would bring back those from before a clean build.
     generation: blake3::Hash,
@@ -41,7 +41,7 @@ pub(super) struct Layers {
 /// Entry of Docker's cache.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct DockerCacheEntry {
     #[serde(rename = "ID")]
     id: String,
     created_at: String,
@@ -50,51 +50,56 @@ struct Entry {
 
 /// Line of the list.
 #[derive(Debug, Serialize, Deserialize)]
-struct Known {
+struct TrackedEntry {
     last_used_at: String,
     idle_builds: u32,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Image {
+struct PodmanImage {
     id: String,
     names: Option<Vec<String>>,
 }
 
-impl Layers {
-    fn new(engine: Engine, group: &GroupName) -> Self {
-        let begun = Timestamp::now();
-        let generation = blake3::hash(format!("{group} {begun}").as_bytes());
-        Self { engine, group: group.clone(), begun, generation, used: BTreeSet::new() }
+impl ImageLayers {
+    fn new(engine: ContainerEngine, group: &GroupName) -> Self {
+        let started = Timestamp::now();
+        let generation = blake3::hash(format!("{group} {started}").as_bytes());
+        Self { engine, group: group.clone(), started, generation, used: BTreeSet::new() }
     }
 
     /// Returns the entries of the scratch directory. If an admin has linked or mounted another disk there, that may have other files,
     /// so only the names that the engines choose count.
     pub(super) fn scratch_entries(group: &GroupName) -> Vec<PathBuf> {
-        let scratch = Self::scratch_of(group);
+        let scratch = Self::scratch_dir(group);
         let mount_of = |path: &Path| baton_files::mount::id(&std::fs::File::open(path).ok()?).ok();
-        let is_own = !scratch.is_symlink() && mount_of(&scratch) == mount_of(Path::new(DIRECTORY));
+        let is_dedicated =
+            !scratch.is_symlink() && mount_of(&scratch) == mount_of(Path::new(DIRECTORY));
         let entries = scratch.read_dir().into_iter().flatten().flatten();
-        let is_of_engine = |entry: &std::fs::DirEntry| {
+        let is_from_engine = |entry: &std::fs::DirEntry| {
             ["buildah", "container_images_", "libpod_builder"]
                 .iter()
                 .any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix))
         };
-        entries.filter(|entry| is_own || is_of_engine(entry)).map(|entry| entry.path()).collect()
+        entries
+            .filter(|entry| is_dedicated || is_from_engine(entry))
+            .map(|entry| entry.path())
+            .collect()
     }
 
     /// Begins a build, after it has removed what an interrupted one has left. A clean build also gets empty cache mounts.
     pub(super) async fn open(
-        engine: Engine,
+        engine: ContainerEngine,
         group: &GroupName,
         is_clean: bool,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, CommandError> {
         let mut layers = Self::new(engine, group);
         let scratch = layers.scratch();
-        let made =
-            Access::Private.directory(DIRECTORY).and_then(|()| Access::Private.directory(&scratch));
-        made.map_err(|error| Failed::error(format!("{}: {error}", scratch.display())))?;
+        let made = FileAccess::Private
+            .ensure_directory(DIRECTORY)
+            .and_then(|()| FileAccess::Private.ensure_directory(&scratch));
+        made.map_err(|error| CommandError::error(format!("{}: {error}", scratch.display())))?;
         for entry in Self::scratch_entries(group) {
             // podman keeps the directories of `RUN --mount=type=cache` there.
             let is_cache = entry
@@ -104,8 +109,8 @@ impl Layers {
                 let _ = baton_files::remove::tree(entry);
             }
         }
-        if engine == Engine::Podman {
-            layers.remove_working_containers().await.map_err(Failed::error)?;
+        if engine == ContainerEngine::Podman {
+            layers.remove_working_containers().await.map_err(CommandError::error)?;
         }
         if !is_clean {
             let stored = std::fs::read(Self::generation_file(group)).unwrap_or_default();
@@ -122,10 +127,10 @@ impl Layers {
     }
 
     /// Lets later builds use the layers of this one, and no earlier generation.
-    pub(super) fn store_generation(&self) -> Result<(), Failed> {
+    pub(super) fn store_generation(&self) -> Result<(), CommandError> {
         let file = Self::generation_file(&self.group);
         replace_private(&file, &self.generation.to_string())
-            .map_err(|error| Failed::error(format!("{}: {error}", file.display())))
+            .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))
     }
 
     fn generation_file(group: &GroupName) -> PathBuf {
@@ -134,18 +139,18 @@ impl Layers {
 
     /// Returns the directory for the engine's temporary files.
     pub(super) fn scratch(&self) -> PathBuf {
-        Self::scratch_of(&self.group)
+        Self::scratch_dir(&self.group)
     }
 
-    pub(super) fn scratch_of(group: &GroupName) -> PathBuf {
+    pub(super) fn scratch_dir(group: &GroupName) -> PathBuf {
         PathBuf::from(DIRECTORY).join(group.as_str())
     }
 
     /// Returns the instruction that makes the layers of a stage the group's own.
     pub(super) fn first_instruction(&self) -> String {
         match self.engine {
-            Engine::Docker => format!("ARG BATON_CACHE={}", self.generation()),
-            Engine::Podman => format!("LABEL {}", self.label()),
+            ContainerEngine::Docker => format!("ARG BATON_CACHE={}", self.generation()),
+            ContainerEngine::Podman => format!("LABEL {}", self.label()),
         }
     }
 
@@ -154,44 +159,49 @@ impl Layers {
     }
 
     /// Takes a line of the build's output.
-    pub(super) fn follow(&mut self, line: &str) {
-        let is_id = |it: &&str| {
-            (11..=64).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_hexdigit())
+    pub(super) fn record_line(&mut self, line: &str) {
+        let is_id = |word: &&str| {
+            (11..=64).contains(&word.len()) && word.bytes().all(|it| it.is_ascii_hexdigit())
         };
-        if self.used.len() < REMOVED_MAX {
+        if self.used.len() < REMOVE_BATCH_MAX {
             self.used.extend(
                 line.rsplit_once("--> ").map(|(_, it)| it).filter(is_id).map(str::to_owned),
             );
         }
     }
 
-    /// Takes the `tag` from the image. After a build that `has_worked`, removes the layers that are no longer used.
-    pub(super) async fn close(&self, tag: &str, has_worked: bool) -> Result<(), String> {
+    /// Takes the `tag` from the image. After a build that `succeeded`, removes the layers that are no longer used.
+    pub(super) async fn close(&self, tag: &str, succeeded: bool) -> Result<(), String> {
         // These fail if the build has made no image. `rmi` would also remove podman's cache.
         let _ = match self.engine {
-            Engine::Docker => self.engine.ask(&["rmi", "--no-prune", tag]).await,
-            Engine::Podman => self.engine.ask(&["untag", tag, &format!("localhost/{tag}")]).await,
+            ContainerEngine::Docker => self.engine.query(&["rmi", "--no-prune", tag]).await,
+            ContainerEngine::Podman => {
+                self.engine.query(&["untag", tag, &format!("localhost/{tag}")]).await
+            }
         };
         match self.engine {
-            Engine::Docker => self.prune_cache(has_worked).await,
-            Engine::Podman if has_worked => self.prune_images().await,
-            Engine::Podman => Ok(()),
+            ContainerEngine::Docker => self.prune_cache(succeeded).await,
+            ContainerEngine::Podman if succeeded => self.prune_images().await,
+            ContainerEngine::Podman => Ok(()),
         }
     }
 
     /// Removes all layers that only this group's builds have made.
-    pub(super) async fn remove_all(engine: Engine, group: &GroupName) -> Result<(), String> {
+    pub(super) async fn remove_all(
+        engine: ContainerEngine,
+        group: &GroupName,
+    ) -> Result<(), String> {
         let layers = Self::new(engine, group);
-        if engine == Engine::Podman {
+        if engine == ContainerEngine::Podman {
             return layers.prune_images().await;
         }
         let known = std::fs::read(Self::list_file(group))
             .ok()
             .and_then(|list| serde_json::from_slice(&list).ok());
-        let known: BTreeMap<String, Known> = known.unwrap_or_default();
-        for ids in Vec::from_iter(known.into_keys()).chunks(REMOVED_MAX) {
+        let known: BTreeMap<String, TrackedEntry> = known.unwrap_or_default();
+        for ids in Vec::from_iter(known.into_keys()).chunks(REMOVE_BATCH_MAX) {
             engine
-                .ask(&[
+                .query(&[
                     "builder",
                     "prune",
                     "--all",
@@ -208,18 +218,18 @@ impl Layers {
     }
 
     /// Returns the list of a group, its generation and its scratch directory.
-    pub(super) fn places(group: &GroupName) -> [PathBuf; 3] {
-        [Self::list_file(group), Self::generation_file(group), Self::scratch_of(group)]
+    pub(super) fn paths(group: &GroupName) -> [PathBuf; 3] {
+        [Self::list_file(group), Self::generation_file(group), Self::scratch_dir(group)]
     }
 
-    async fn list<T: DeserializeOwned>(&self, words: &[&str]) -> Result<Vec<T>, String> {
-        let listed = serde_json::from_str::<Option<_>>(&self.engine.ask(words).await?);
+    async fn list<T: DeserializeOwned>(&self, args: &[&str]) -> Result<Vec<T>, String> {
+        let listed = serde_json::from_str::<Option<_>>(&self.engine.query(args).await?);
         listed
             .map(Option::unwrap_or_default)
-            .map_err(|it| format!("{} {}: {it}", self.engine, words.join(" ")))
+            .map_err(|error| format!("{} {}: {error}", self.engine, args.join(" ")))
     }
 
-    async fn images(&self) -> Result<Vec<Image>, String> {
+    async fn images(&self) -> Result<Vec<PodmanImage>, String> {
         let filter = format!("--filter=label={}", self.label());
         self.list(&["images", "--all", "--sort=created", "--format=json", &filter]).await
     }
@@ -228,7 +238,7 @@ impl Layers {
         let images = self.images().await?;
         let listed = self
             .engine
-            .ask(&[
+            .query(&[
                 "ps",
                 "--all",
                 "--external",
@@ -238,12 +248,13 @@ impl Layers {
             .await?;
         for line in listed.lines() {
             if let [id, image, "storage" | "Storage"] = Vec::from_iter(line.split(' '))[..]
-                && images.iter().any(|it| {
-                    it.names.is_none() && it.id.starts_with(image.trim_start_matches("sha256:"))
+                && images.iter().any(|candidate| {
+                    candidate.names.is_none()
+                        && candidate.id.starts_with(image.trim_start_matches("sha256:"))
                 })
             {
                 // One that stays only keeps its layer.
-                let _ = self.engine.ask(&["rm", "--force", id]).await;
+                let _ = self.engine.query(&["rm", "--force", id]).await;
             }
         }
         Ok(())
@@ -251,63 +262,66 @@ impl Layers {
 
     async fn prune_images(&self) -> Result<(), String> {
         let images = self.images().await?;
-        let is_used = |it: &Image| self.used.iter().any(|start| it.id.starts_with(start));
-        let unused =
-            images.iter().filter(|it| it.names.as_ref().is_none_or(Vec::is_empty) && !is_used(it));
-        let words = Vec::from_iter(
-            ["rmi"].into_iter().chain(unused.map(|it| it.id.as_str()).take(REMOVED_MAX)),
+        let is_used =
+            |image: &PodmanImage| self.used.iter().any(|start| image.id.starts_with(start));
+        let unused = images
+            .iter()
+            .filter(|image| image.names.as_ref().is_none_or(Vec::is_empty) && !is_used(image));
+        let args = Vec::from_iter(
+            ["rmi"].into_iter().chain(unused.map(|it| it.id.as_str()).take(REMOVE_BATCH_MAX)),
         );
-        if words.len() > 1 {
+        if args.len() > 1 {
             // This fails for each layer of a release, and removes the others.
-            let _ = self.engine.ask(&words).await;
+            let _ = self.engine.query(&args).await;
         }
         Ok(())
     }
 
-    async fn prune_cache(&self, has_worked: bool) -> Result<(), String> {
+    async fn prune_cache(&self, succeeded: bool) -> Result<(), String> {
         let file = Self::list_file(&self.group);
         let known = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
         let entries =
             self.list(&["system", "df", "--verbose", "--format={{json .BuildCache}}"]).await?;
-        let known = aged(&known.unwrap_or_default(), entries, self.begun, has_worked);
+        let known = age_entries(&known.unwrap_or_default(), entries, self.started, succeeded);
         let text = serde_json::to_string(&known).map_err(|it| it.to_string())?;
         replace_private(&file, &text).map_err(|it| format!("{}: {it}", file.display()))?;
-        let unused = known.iter().filter(|(_, it)| it.idle_builds >= KEPT_FOR_BUILDS);
-        let unused = Vec::from_iter(unused.map(|(id, _)| id.as_str()).take(REMOVED_MAX));
+        let unused = known.iter().filter(|(_, it)| it.idle_builds >= IDLE_BUILDS_MAX);
+        let unused = Vec::from_iter(unused.map(|(id, _)| id.as_str()).take(REMOVE_BATCH_MAX));
         if unused.is_empty() {
             return Ok(());
         }
         let filter = format!("--filter=id={}", unused.join("|"));
-        self.engine.ask(&["builder", "prune", "--all", "--force", &filter]).await.map(drop)
+        self.engine.query(&["builder", "prune", "--all", "--force", &filter]).await.map(drop)
     }
 }
 
-/// Returns the list after a build that has `begun` at a time.
-fn aged(
-    known: &BTreeMap<String, Known>,
-    entries: Vec<Entry>,
-    begun: Timestamp,
-    has_worked: bool,
-) -> BTreeMap<String, Known> {
+/// Returns the list after a build that has `started` at a time.
+fn age_entries(
+    known: &BTreeMap<String, TrackedEntry>,
+    entries: Vec<DockerCacheEntry>,
+    started: Timestamp,
+    succeeded: bool,
+) -> BTreeMap<String, TrackedEntry> {
     let is_new = |created_at: &str| {
         let (time, _zone) = created_at.rsplit_once(' ').unwrap_or_default();
-        Timestamp::strptime("%Y-%m-%d %H:%M:%S%.f %z", time).is_ok_and(|it| it >= begun)
+        Timestamp::strptime("%Y-%m-%d %H:%M:%S%.f %z", time).is_ok_and(|it| it >= started)
     };
     // The ids become a pattern, and an empty one would match everything.
     let is_plain = |id: &str| !id.is_empty() && id.bytes().all(|it| it.is_ascii_alphanumeric());
-    let own = entries.into_iter().filter_map(|Entry { id, created_at, last_used_at }| {
-        // A star marks an entry that is in use.
-        let id = Some(id.trim_end_matches('*').to_owned()).filter(|it| is_plain(it))?;
-        let idle_builds = match known.get(&id) {
-            Some(it) if it.last_used_at == last_used_at => {
-                it.idle_builds.saturating_add(has_worked.into())
-            }
-            Some(_) => 0,
-            None => is_new(&created_at).then_some(0)?,
-        };
-        Some((id, Known { last_used_at, idle_builds }))
-    });
-    own.collect_map()
+    let tracked =
+        entries.into_iter().filter_map(|DockerCacheEntry { id, created_at, last_used_at }| {
+            // A star marks an entry that is in use.
+            let id = Some(id.trim_end_matches('*').to_owned()).filter(|it| is_plain(it))?;
+            let idle_builds = match known.get(&id) {
+                Some(it) if it.last_used_at == last_used_at => {
+                    it.idle_builds.saturating_add(succeeded.into())
+                }
+                Some(_) => 0,
+                None => is_new(&created_at).then_some(0)?,
+            };
+            Some((id, TrackedEntry { last_used_at, idle_builds }))
+        });
+    tracked.collect_map()
 }
 
 #[cfg(test)]
@@ -315,9 +329,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_entries_of_its_own_builds_age_and_a_use_makes_them_young() {
+    fn only_entries_of_the_group_age_and_a_use_resets_their_age() {
         let entries = |used: &str| {
-            let entry = |id: &str, created_at: &str, used: &str| Entry {
+            let entry = |id: &str, created_at: &str, used: &str| DockerCacheEntry {
                 id: id.into(),
                 created_at: created_at.into(),
                 last_used_at: used.into(),
@@ -330,8 +344,8 @@ mod tests {
                 entry("used", during, used),
             ]
         };
-        let after = |known, used, has_worked| {
-            aged(&known, entries(used), "2030-01-01T12:00:00Z".parse().unwrap(), has_worked)
+        let after = |known, used, succeeded| {
+            age_entries(&known, entries(used), "2030-01-01T12:00:00Z".parse().unwrap(), succeeded)
         };
         let known = after(after(after(BTreeMap::new(), "1", true), "2", true), "2", false);
         assert_eq!(

@@ -15,15 +15,15 @@ pub mod caches;
 mod clean_home;
 mod command;
 mod compiler_caches;
-mod earlier;
 mod guard;
 mod image;
 mod inspection;
 mod install;
-mod installed;
+mod install_cache;
 mod journal;
 mod layers;
-mod needs;
+mod requirements;
+mod reuse;
 mod runtime;
 mod sources;
 mod taint;
@@ -41,31 +41,31 @@ use baton_release::trust::release;
 use baton_spec::runtime::DIRECTORY as RUNTIME;
 use baton_spec::service::{BuildRecipe, BuildSpec, ServiceFile};
 
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
-use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
+use baton_host::keys::{NOT_A_PUBLISHER, local_signer};
 use baton_host::versions;
 use baton_rollout::cluster::ownership;
-use baton_source::definition::{definition_of, files_of};
-use baton_source::{Source, Temporary};
-use command::{Shell, Step};
-use guard::Guard;
-pub(crate) use guard::is_under_way;
+use baton_source::definition::{read_definition, release_tree_path};
+use baton_source::{CheckoutDir, ReleaseSource};
+use command::{BuildSandbox, BuildStep};
+use guard::BuildGuard;
+pub(crate) use guard::is_in_progress;
 use image::ImageBuild;
-use inspection::Inspection;
-use installed::Loan;
-use taint::Taint;
+use inspection::SettingsInspection;
+use install_cache::InstallLoan;
+use taint::CacheTaint;
 
 /// Result of the step before packing.
-pub enum Built {
+pub enum BuildOutput {
     /// Files that are ready to be released.
-    Files(Box<Files>),
+    Files(Box<BuiltFiles>),
     /// Id of a release that the mesh has already.
     Release(String),
 }
 
 /// Files that are ready to be released.
-pub struct Files {
+pub struct BuiltFiles {
     /// Directory with the files.
     pub path: PathBuf,
     /// Version of their release.
@@ -73,17 +73,17 @@ pub struct Files {
     /// Inputs of the build, if one has made the files.
     pub record: Option<BuildRecord>,
     /// Question to their framework, which is still to be asked.
-    pub(crate) inspection: Option<Inspection>,
+    pub(crate) inspection: Option<SettingsInspection>,
     /// Runtimes and dependencies among the files.
-    loan: Option<Loan>,
+    loan: Option<InstallLoan>,
     /// Process that deletes the files of the build once this value is gone, also if this command is killed.
-    _guard: Option<Guard>,
+    _guard: Option<BuildGuard>,
     /// Directory that has the files, if they are not among the sources.
-    _place: Option<Temporary>,
+    _temp_dir: Option<CheckoutDir>,
 }
 
-impl Files {
-    fn at(path: PathBuf) -> Self {
+impl BuiltFiles {
+    fn new(path: PathBuf) -> Self {
         Self {
             path,
             version: None,
@@ -91,28 +91,30 @@ impl Files {
             inspection: None,
             loan: None,
             _guard: None,
-            _place: None,
+            _temp_dir: None,
         }
     }
 
     /// Moves the runtimes and dependencies out of the files, for the next build.
-    pub fn keep_installed(&self, caller: &Caller) {
+    pub fn keep_installed(&self, context: &ClientContext) {
         let Some(loan) = &self.loan else { return };
         let end = || loan.take_back(RUNTIME.as_ref(), &self.path).and_then(|()| loan.end());
-        if let Err(error) = caller.step("keeping the installed files", end) {
-            caller.tell(|| format!("the next build must copy the installed files again: {error}"));
+        if let Err(error) = context.run_step("keeping the installed files", end) {
+            context.print_progress(|| {
+                format!("the next build must copy the installed files again: {error}")
+            });
         }
     }
 }
 
-impl Built {
-    fn as_it_is(path: PathBuf, version: Option<Version>) -> Self {
-        Self::Files(Box::new(Files { version, ..Files::at(path) }))
+impl BuildOutput {
+    fn unchanged(path: PathBuf, version: Option<Version>) -> Self {
+        Self::Files(Box::new(BuiltFiles { version, ..BuiltFiles::new(path) }))
     }
 }
 
 /// Release that a build is to make.
-pub struct Wanted<'a> {
+pub struct BuildTarget<'a> {
     /// Group that is to run the release.
     pub group: &'a GroupName,
     /// Service, instead of the one in `baton.toml`.
@@ -130,45 +132,47 @@ pub struct Wanted<'a> {
 /// # Errors
 /// The build has failed, or cannot run on this server.
 pub async fn run(
-    caller: &Caller,
-    source: &Source,
-    Wanted { group, service, version, is_clean, key }: Wanted<'_>,
-) -> Result<Built, Failed> {
-    let (text, file) = definition_of(source)?;
+    context: &ClientContext,
+    source: &ReleaseSource,
+    BuildTarget { group, service, version, is_clean, key }: BuildTarget<'_>,
+) -> Result<BuildOutput, CommandError> {
+    let (text, file) = read_definition(source)?;
     let service = service.or(file.service.as_ref());
     let version = version.or(source.version.as_ref());
     // Without a service and its definition, the daemon refuses the files, and says why.
     let (Some(build), Some(service), true) = (&file.build, service, file.spec.is_some()) else {
-        return Ok(Built::as_it_is(source.path.clone(), version.cloned()));
+        return Ok(BuildOutput::unchanged(source.path.clone(), version.cloned()));
     };
-    warn_of_export(caller, &build.recipe);
-    let files = caller.step("reading the sources", || sources::hash(&source.path))?;
-    let builds = caller.client.builds(&group).await?;
-    let sources = files.with(&text);
-    let wish = BuildRequest { service, version, origin: source.origin.as_ref(), sources, is_clean };
-    let version = match wish.choose(&builds.releases) {
-        BuildDecision::Reuse(earlier) => return reuse(caller, earlier).await,
+    warn_about_uv_export(context, &build.recipe);
+    let files = context.run_step("reading the sources", || sources::hash(&source.path))?;
+    let builds = context.client.builds(&group).await?;
+    let sources = files.with_definition(&text);
+    let request =
+        BuildRequest { service, version, origin: source.origin.as_ref(), sources, is_clean };
+    let version = match request.choose(&builds.releases) {
+        BuildDecision::Reuse(earlier) => return reuse(context, earlier).await,
         BuildDecision::Build => {
             let taken = builds.releases.iter().map(|release| release.version.clone());
             let version =
-                version.cloned().map_or_else(|| versions::reserve(&caller.data_dir, taken), Ok);
-            version
-                .map_err(|error| Failed::error(format!("{}: {error}", caller.data_dir.display())))?
+                version.cloned().map_or_else(|| versions::reserve(&context.data_dir, taken), Ok);
+            version.map_err(|error| {
+                CommandError::error(format!("{}: {error}", context.data_dir.display()))
+            })?
         }
         BuildDecision::Rebuild(version, earlier) => {
-            caller.tell(|| {
+            context.print_progress(|| {
                 let reason = match is_clean {
                     true => format!("release {service} {} exists", earlier.version),
-                    false => difference(earlier),
+                    false => describe_difference(earlier),
                 };
                 format!("{reason}, so this build gets the version {version}")
             });
             version
         }
         BuildDecision::VersionTaken(earlier) => {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{}; choose another --version",
-                difference(earlier)
+                describe_difference(earlier)
             )));
         }
     };
@@ -178,17 +182,19 @@ pub async fn run(
         variables: builds.variables,
         runtimes: BTreeMap::new(),
     };
-    let own =
-        builds.releases.iter().filter(|it| it.service == *service && !is_clean && !it.is_revoked);
-    let files = match earlier::copy(caller, own, files, (&text, &file)).await? {
-        Some((place, runtimes)) => {
+    let reusable = builds
+        .releases
+        .iter()
+        .filter(|release| release.service == *service && !is_clean && !release.is_revoked);
+    let files = match reuse::copy_matching_build(context, reusable, files, (&text, &file)).await? {
+        Some((temp_dir, runtimes)) => {
             record.runtimes = runtimes;
-            let files = Files::at(place.path().to_owned());
-            Files { _place: Some(place), ..files }
+            let files = BuiltFiles::new(temp_dir.path().to_owned());
+            BuiltFiles { _temp_dir: Some(temp_dir), ..files }
         }
         None => {
-            make(
-                caller,
+            run_recipe(
+                context,
                 source,
                 (&text, &file, build),
                 (service, &version, is_clean),
@@ -198,38 +204,42 @@ pub async fn run(
             .await?
         }
     };
-    Ok(Built::Files(Box::new(Files { version: Some(version), record: Some(record), ..files })))
+    Ok(BuildOutput::Files(Box::new(BuiltFiles {
+        version: Some(version),
+        record: Some(record),
+        ..files
+    })))
 }
 
 /// Returns the release that an earlier build has made of the same sources, with the same variables.
 pub(crate) async fn earlier_build(
-    caller: &Caller,
-    source: &Source,
-    Wanted { group, service, version, .. }: Wanted<'_>,
+    context: &ClientContext,
+    source: &ReleaseSource,
+    BuildTarget { group, service, version, .. }: BuildTarget<'_>,
 ) -> Option<EarlierBuild> {
-    let (text, file) = definition_of(source).ok()?;
-    let wish = BuildRequest {
+    let (text, file) = read_definition(source).ok()?;
+    let request = BuildRequest {
         service: service.or(file.service.as_ref())?,
         version: version.or(source.version.as_ref()),
         origin: source.origin.as_ref(),
-        sources: sources::hash(&source.path).ok()?.with(&text),
+        sources: sources::hash(&source.path).ok()?.with_definition(&text),
         is_clean: false,
     };
-    match wish.choose(&caller.client.builds(&group).await.ok()?.releases) {
+    match request.choose(&context.client.builds(&group).await.ok()?.releases) {
         BuildDecision::Reuse(earlier) => Some(earlier.clone()),
         BuildDecision::Build | BuildDecision::Rebuild(..) | BuildDecision::VersionTaken(_) => None,
     }
 }
 
 /// Warns of the recipe for uv that `baton new` of 0.5.0 has proposed.
-fn warn_of_export(caller: &Caller, recipe: &BuildRecipe) {
+fn warn_about_uv_export(context: &ClientContext, recipe: &BuildRecipe) {
     let BuildRecipe::Command { command, install, .. } = recipe else { return };
     let commands = install.iter().map(|install| &install.command).chain([command]);
     if commands
-        .map(|words| words.join(" "))
+        .map(|args| args.join(" "))
         .any(|text| text.contains("uv export") && text.contains("--no-hashes"))
     {
-        caller.console.warn(
+        context.console.warn(
             "warning: [build] gives uv.lock to pip without its indexes and hashes, so a public package can take the place of a private \
              one. Install with uv sync --frozen instead. For those lines: baton new --dry-run",
         );
@@ -237,25 +247,26 @@ fn warn_of_export(caller: &Caller, recipe: &BuildRecipe) {
 }
 
 /// Returns the key of this server, if it signs releases.
-pub(crate) fn publisher_here(caller: &Caller) -> Result<Signer, Failed> {
+pub(crate) fn local_publisher(context: &ClientContext) -> Result<Signer, CommandError> {
     let signer =
-        signer_here(caller)?.filter(|signer| !signer.credential().rights.services.is_empty());
-    signer.ok_or_else(|| Failed::refused(NOT_A_PUBLISHER))
+        local_signer(context)?.filter(|signer| !signer.credential().rights.services.is_empty());
+    signer.ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
 }
 
 /// Refuses a build that a `key` on another machine may not ask for, or whose release nobody could sign.
 fn check_key(
-    caller: &Caller,
+    context: &ClientContext,
     key: Option<&Credential>,
     (group, service): (&GroupName, &ServiceName),
     recipe: &BuildRecipe,
-) -> Result<(), Failed> {
-    let Some(key) = key else { return publisher_here(caller).map(drop) };
+) -> Result<(), CommandError> {
+    let Some(key) = key else { return local_publisher(context).map(drop) };
     release::check(key, service)
-        .map_err(|error| Failed::refused(baton_api::with_todays_names(error)))?;
+        .map_err(|error| CommandError::refused(baton_api::with_current_names(error)))?;
     match recipe {
         BuildRecipe::Image(_) if !key.manages_builders() => {
-            ownership::check_permission(key, Permission::Dockerfile, group).map_err(Failed::refused)
+            ownership::check_permission(key, Permission::Dockerfile, group)
+                .map_err(CommandError::refused)
         }
         BuildRecipe::Image(_) | BuildRecipe::Command { .. } => Ok(()),
     }
@@ -263,51 +274,52 @@ fn check_key(
 
 /// Refuses a build that would get the variables of another service, and whose release the group would not take.
 async fn check_service(
-    caller: &Caller,
+    context: &ClientContext,
     group: &GroupName,
     service: &ServiceName,
-) -> Result<(), Failed> {
-    let status = caller.client.status().await?;
+) -> Result<(), CommandError> {
+    let status = context.client.status().await?;
     match status.group(group).and_then(|group| group.service.as_ref()) {
-        Some(own) if own != service.as_str() => Err(Failed::refused(format!(
-            "{group} runs another service than {service}: {own}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
-             Or, to replace {own}: baton group set {group} --service {service}"
+        Some(current) if current != service.as_str() => Err(CommandError::refused(format!(
+            "{group} runs another service than {service}: {current}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
+             Or, to replace {current}: baton group set {group} --service {service}"
         ))),
         _ => Ok(()),
     }
 }
 
 /// Returns the hash of the files that a build would get. Blocks.
-pub(crate) fn hash_of(source: &Source) -> Result<ChunkHash, Failed> {
-    Ok(sources::hash(&source.path)?.with(&definition_of(source)?.0))
+pub(crate) fn hash_sources(source: &ReleaseSource) -> Result<ChunkHash, CommandError> {
+    Ok(sources::hash(&source.path)?.with_definition(&read_definition(source)?.0))
 }
 
 /// Runs a build with the inputs of the `record`, and adds its runtimes there.
-async fn make(
-    caller: &Caller,
-    source: &Source,
+async fn run_recipe(
+    context: &ClientContext,
+    source: &ReleaseSource,
     (text, file, build): (&str, &ServiceFile, &BuildSpec),
     (service, version, is_clean): (&ServiceName, &Version, bool),
     key: Option<&Credential>,
     record: &mut BuildRecord,
-) -> Result<Files, Failed> {
+) -> Result<BuiltFiles, CommandError> {
     let (group, checkout, tools) = (&record.group, &source.path, &file.runtime.tools);
-    let directory = caller.client.build_directory(&group).await?;
-    check_key(caller, key, (group, service), &build.recipe)?;
-    check_service(caller, group, service).await?;
-    needs::check(caller, group, file, build).await?;
-    let mut guard = Guard::start(group, checkout)?;
-    let taint = Taint::begin(caller, group, key).await?;
-    let variables = take_variables(caller, group).await?;
-    if caller.client.builds(&group).await?.variables != record.variables {
+    let directory = context.client.build_directory(&group).await?;
+    check_key(context, key, (group, service), &build.recipe)?;
+    check_service(context, group, service).await?;
+    requirements::check(context, group, file, build).await?;
+    let mut guard = BuildGuard::start(group, checkout)?;
+    let taint = CacheTaint::begin(context, group, key).await?;
+    let variables = take_variables(context, group).await?;
+    if context.client.builds(&group).await?.variables != record.variables {
         let message =
             format!("the variables of {group} have just changed; run the same command again");
-        return Err(Failed { message, exit: Exit::Conflict });
+        return Err(CommandError { message, exit: Exit::Conflict });
     }
     // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
     let commit = source.origin.as_ref().map(|it| it.commit.as_str());
-    let commit = commit.filter(|it| it.chars().all(|it| it.is_ascii_alphanumeric()));
-    let job = unit::Job {
+    let commit =
+        commit.filter(|commit| commit.chars().all(|character| character.is_ascii_alphanumeric()));
+    let job = unit::BuildContext {
         group,
         checkout,
         version,
@@ -317,85 +329,95 @@ async fn make(
         is_clean: is_clean || taint.is_revoked,
         has_logins: key.is_none_or(Credential::manages_builders),
     };
-    let (begun, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
+    let (started, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
     let built = match &build.recipe {
         BuildRecipe::Command { command, install, .. } => {
-            caller.tell(|| format!("building {service} in {}", directory.display()));
+            context.print_progress(|| format!("building {service} in {}", directory.display()));
             let steps = async {
-                let shell = Shell::new(caller, &job, &directory, tools).await?;
-                let variables = serde_json::to_string(&record.variables).map_err(Failed::error)?;
+                let shell = BuildSandbox::new(context, &job, &directory, tools).await?;
+                let variables =
+                    serde_json::to_string(&record.variables).map_err(CommandError::error)?;
                 let (lent, restored) =
                     install::provide(&shell, install.as_ref(), command, &variables).await?;
                 (loan, caches) = (lent, Some(restored));
-                let runtimes = shell.run(Step::Build, checkout, command).await?;
+                let runtimes = shell.run(BuildStep::Build, checkout, command).await?;
                 if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
-                    inspection = Inspection::of(&shell, spec).await;
+                    inspection = SettingsInspection::for_build(&shell, spec).await;
                 }
                 Ok(runtimes)
             };
             steps.await.map(|it| (None, it))
         }
         BuildRecipe::Image(recipe) => {
-            installed::directory_of(group)
+            install_cache::ensure_directory(group)
                 .and_then(|kept| compiler_caches::discard(&kept))
-                .map_err(Failed::error)?;
-            let build = ImageBuild::of(caller, &job, recipe)?;
-            caller.tell(|| {
+                .map_err(CommandError::error)?;
+            let build = ImageBuild::new(context, &job, recipe)?;
+            context.print_progress(|| {
                 format!("building {service} from {}, with {}", recipe.dockerfile, build.engine)
             });
-            build.run(caller, &record.variables, text).await.map(|it| (Some(it), BTreeMap::new()))
+            build.run(context, &record.variables, text).await.map(|it| (Some(it), BTreeMap::new()))
         }
     };
     guard.stop_build().await;
     // The caches also stay after a failure, because the next attempt usually corrects one line.
     let keep_caches =
-        || caches.map_or(Ok(()), |caches| caches.save()).and(cache_limit::enforce(caller, group));
-    if let Err(error) = caller.step("keeping the caches", keep_caches) {
-        caller.console.warn(&format!(
+        || caches.map_or(Ok(()), |caches| caches.save()).and(cache_limit::enforce(context, group));
+    if let Err(error) = context.run_step("keeping the caches", keep_caches) {
+        context.console.warn(&format!(
             "warning: the next build may lack its caches in /var/cache/baton: {error}"
         ));
     }
-    let (place, runtimes) = match built {
+    let (temp_dir, runtimes) = match built {
         Ok(built) => built,
-        Err(failed) => return Err(with_withheld(caller, group, &build.recipe, failed).await),
+        Err(failed) => return Err(with_variable_hint(context, group, &build.recipe, failed).await),
     };
     taint.end()?;
-    let with = runtime::in_words(&runtimes);
-    caller.tell(|| {
+    let with = runtime::describe_versions(&runtimes);
+    context.print_progress(|| {
         format!(
             "built in {} s{}",
-            begun.elapsed().as_secs(),
+            started.elapsed().as_secs(),
             with.map(|it| format!(", with {it}")).unwrap_or_default()
         )
     });
     record.runtimes = runtimes;
-    let path = match &place {
-        Some(place) => place.path().to_owned(),
-        None => command::output(checkout, build.output(), text)?,
+    let path = match &temp_dir {
+        Some(temp_dir) => temp_dir.path().to_owned(),
+        None => command::prepare_output(checkout, build.output(), text)?,
     };
     if !tools.is_empty() {
         if let Some(loan) = loan.as_ref().filter(|_| !file.ships_runtime()) {
             // If this fails, the runtimes are deleted here, and the next build copies them.
             let _ = loan.take_back(RUNTIME.as_ref(), checkout);
         }
-        runtime::settle(checkout, &path, file.ships_runtime())?;
+        runtime::ship_or_delete(checkout, &path, file.ships_runtime())?;
     }
-    Ok(Files { inspection, loan, _guard: Some(guard), _place: place, ..Files::at(path) })
+    Ok(BuiltFiles {
+        inspection,
+        loan,
+        _guard: Some(guard),
+        _temp_dir: temp_dir,
+        ..BuiltFiles::new(path)
+    })
 }
 
 /// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.
-async fn take_variables(caller: &Caller, group: &GroupName) -> Result<Option<File>, Failed> {
-    caller.client.build_variables(&group).await?.as_deref().map(take_file).transpose()
+async fn take_variables(
+    context: &ClientContext,
+    group: &GroupName,
+) -> Result<Option<File>, CommandError> {
+    context.client.build_variables(&group).await?.as_deref().map(open_and_unlink).transpose()
 }
 
 /// Opens a file, and deletes its name.
-fn take_file(path: &Path) -> Result<File, Failed> {
+fn open_and_unlink(path: &Path) -> Result<File, CommandError> {
     let file = File::open(path).and_then(|file| std::fs::remove_file(path).map(|()| file));
-    file.map_err(|error| Failed::error(format!("{}: {error}", path.display())))
+    file.map_err(|error| CommandError::error(format!("{}: {error}", path.display())))
 }
 
 /// Says why an earlier release of a version is not reused.
-fn difference(
+fn describe_difference(
     EarlierBuild { service, version, sources, other_values, is_revoked, .. }: &EarlierBuild,
 ) -> String {
     let names = Vec::from_iter(other_values.iter().map(String::as_str)).join(", ");
@@ -408,25 +430,25 @@ fn difference(
 }
 
 /// Adds advice to a failure that names a variable which the group has, and which builds do not get.
-async fn with_withheld(
-    caller: &Caller,
+async fn with_variable_hint(
+    context: &ClientContext,
     group: &GroupName,
     recipe: &BuildRecipe,
-    mut failed: Failed,
-) -> Failed {
+    mut failed: CommandError,
+) -> CommandError {
     let is_named = |name: &str| {
         failed.message.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| word == name)
     };
-    let variables = caller.client.variables(&group).await.unwrap_or_default();
+    let variables = context.client.variables(&group).await.unwrap_or_default();
     if let Some(name) =
         variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_named(it))
     {
-        let place = match recipe {
+        let location = match recipe {
             BuildRecipe::Command { .. } => "build.command",
             BuildRecipe::Image(_) => "the Dockerfile",
         };
         failed.message += &format!(
-            "\nBuilds do not get the variable {name}. Give it a dummy value in {place}, or the real one: baton env set {name} -g {group} --build"
+            "\nBuilds do not get the variable {name}. Give it a dummy value in {location}, or the real one: baton env set {name} -g {group} --build"
         );
     }
     failed
@@ -434,26 +456,26 @@ async fn with_withheld(
 
 /// Uses a release instead of a build. Hardly any build makes the same files twice, and the files of a version never change.
 async fn reuse(
-    caller: &Caller,
+    context: &ClientContext,
     EarlierBuild { id, service, version, .. }: &EarlierBuild,
-) -> Result<Built, Failed> {
-    let releases = caller.client.releases().await?;
+) -> Result<BuildOutput, CommandError> {
+    let releases = context.client.releases().await?;
     let release = releases.iter().find(|it| it.id == id.to_string());
     let release = release.ok_or_else(|| {
-        Failed::error(format!(
+        CommandError::error(format!(
             "release {service} {version} has just been deleted; run the same command again"
         ))
     })?;
-    caller.tell(|| {
+    context.print_progress(|| {
         format!(
             "release {service} {version} was built before; to build it again, add --clean-build"
         )
     });
     match (release.registered, release.staged_here) {
-        (true, _) => Ok(Built::Release(release.id.clone())),
+        (true, _) => Ok(BuildOutput::Release(release.id.clone())),
         // An earlier attempt has ended before the mesh knew the release.
-        (false, true) => Ok(Built::as_it_is(files_of(&caller.data_dir, release), Some(version.clone()))),
-        (false, false) => Err(Failed {
+        (false, true) => Ok(BuildOutput::unchanged(release_tree_path(&context.data_dir, release), Some(version.clone()))),
+        (false, false) => Err(CommandError {
             message: "another server has built this release, and the mesh does not know it yet; run the same command again"
                 .to_owned(),
             exit: Exit::NoQuorum,
@@ -462,10 +484,10 @@ async fn reuse(
 }
 
 /// Refuses a repository that needs a build, for commands that do not build.
-pub fn refuse(source: &Source) -> Result<(), Failed> {
-    match definition_of(source)?.1.build {
+pub fn reject_if_build_needed(source: &ReleaseSource) -> Result<(), CommandError> {
+    match read_definition(source)?.1.build {
         None => Ok(()),
-        Some(_) => Err(Failed::refused(
+        Some(_) => Err(CommandError::refused(
             "the baton.toml of this repository has a [build]. Only `baton deploy` and `baton follow` run it. Or \
              build the files first, and name their directory",
         )),

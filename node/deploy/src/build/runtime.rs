@@ -9,10 +9,10 @@ use std::time::Duration;
 use baton_spec::runtime::{self, RuntimeTool};
 use reqwest::redirect::Policy;
 
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
 use baton_api::http_client;
-use baton_files::access::{Access, temporary_file};
+use baton_files::access::{FileAccess, temporary_file};
 use baton_source::checksum::Checksum;
 
 /// Release of the installer, and its file for each processor with the SHA-256 that its makers publish.
@@ -32,79 +32,79 @@ const FILES: [(&str, &str, &str); 2] = [
 ];
 
 /// Variable of builds that has the address of a copy of that file.
-const MIRROR: &str = "MICROMAMBA_URL";
+const MIRROR_VARIABLE: &str = "MICROMAMBA_URL";
 
 /// Places of an installer that the server has, and of the one that baton fetches.
-const OF_SERVER: [&str; 2] = ["/usr/local/bin/micromamba", "/usr/bin/micromamba"];
-const FETCHED: &str = "/var/cache/baton-installer";
+const SYSTEM_INSTALLERS: [&str; 2] = ["/usr/local/bin/micromamba", "/usr/bin/micromamba"];
+const DOWNLOAD_DIRECTORY: &str = "/var/cache/baton-installer";
 
 /// Limits of that download.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
-const FETCHED_WITHIN: Duration = Duration::from_secs(600);
+const DOWNLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Line of the script if the installer fails.
 const NOT_INSTALLED: &str = "baton cannot install ";
 
 /// Origin of a tool, with its package there.
-enum Origin {
+enum PackageSource {
     Conda(&'static str),
     /// npm has each version that a `package.json` can name.
     Npm(&'static str),
 }
 
-fn origin(tool: RuntimeTool, version: &str) -> Origin {
+fn package_source(tool: RuntimeTool, version: &str) -> PackageSource {
     match tool {
-        RuntimeTool::Pnpm => Origin::Npm("pnpm"),
+        RuntimeTool::Pnpm => PackageSource::Npm("pnpm"),
         RuntimeTool::Yarn if matches!(version.split('.').next(), Some("" | "1")) => {
-            Origin::Npm("yarn")
+            PackageSource::Npm("yarn")
         }
-        RuntimeTool::Yarn => Origin::Npm("@yarnpkg/cli-dist"),
-        RuntimeTool::Node => Origin::Conda("nodejs"),
-        RuntimeTool::Python => Origin::Conda("python"),
-        RuntimeTool::Uv => Origin::Conda("uv"),
-        RuntimeTool::Poetry => Origin::Conda("poetry"),
-        RuntimeTool::Ruby => Origin::Conda("ruby"),
-        RuntimeTool::Java => Origin::Conda("openjdk"),
-        RuntimeTool::Maven => Origin::Conda("maven"),
-        RuntimeTool::Gradle => Origin::Conda("gradle"),
+        RuntimeTool::Yarn => PackageSource::Npm("@yarnpkg/cli-dist"),
+        RuntimeTool::Node => PackageSource::Conda("nodejs"),
+        RuntimeTool::Python => PackageSource::Conda("python"),
+        RuntimeTool::Uv => PackageSource::Conda("uv"),
+        RuntimeTool::Poetry => PackageSource::Conda("poetry"),
+        RuntimeTool::Ruby => PackageSource::Conda("ruby"),
+        RuntimeTool::Java => PackageSource::Conda("openjdk"),
+        RuntimeTool::Maven => PackageSource::Conda("maven"),
+        RuntimeTool::Gradle => PackageSource::Conda("gradle"),
         // The package `go` would bring a compiler for C.
-        RuntimeTool::Go => Origin::Conda("go-nocgo"),
+        RuntimeTool::Go => PackageSource::Conda("go-nocgo"),
     }
 }
 
 /// Directory in the home of a build, in which the script keeps runtimes.
-pub(super) const KEPT: &str = "runtimes";
+pub(super) const CACHE_DIRECTORY: &str = "runtimes";
 
 /// Script that provides the runtimes.
-pub(super) struct Wrapper {
+pub(super) struct RuntimeWrapper {
     /// Words that stand before the name of a step and its command.
-    pub(super) words: Vec<String>,
+    pub(super) args: Vec<String>,
     name: String,
 }
 
-impl Wrapper {
+impl RuntimeWrapper {
     /// Returns the file that the script writes each time that it has fetched these runtimes.
-    pub(super) fn mark(&self, home: &Path) -> PathBuf {
-        home.join(KEPT).join(&self.name).join("whole")
+    pub(super) fn marker_path(&self, home: &Path) -> PathBuf {
+        home.join(CACHE_DIRECTORY).join(&self.name).join("whole")
     }
 }
 
 /// Returns the script for a build that has `tools`, and sees its files at `directory`.
 pub(super) async fn wrapper(
-    caller: &Caller,
+    context: &ClientContext,
     tools: &BTreeMap<RuntimeTool, String>,
     directory: &Path,
     variables: &BTreeMap<String, String>,
-) -> Result<Option<Wrapper>, Failed> {
+) -> Result<Option<RuntimeWrapper>, CommandError> {
     if tools.is_empty() {
         return Ok(None);
     }
-    let [mut shipped, mut of_npm, mut only_built, mut named] = [const { Vec::new() }; 4];
+    let [mut shipped, mut from_npm, mut build_only, mut named] = [const { Vec::new() }; 4];
     for (tool, version) in tools {
-        let (list, package, sign) = match origin(*tool, version) {
-            Origin::Npm(package) => (&mut of_npm, package, '@'),
-            Origin::Conda(package) if tool.is_shipped() => (&mut shipped, package, '='),
-            Origin::Conda(package) => (&mut only_built, package, '='),
+        let (list, package, sign) = match package_source(*tool, version) {
+            PackageSource::Npm(package) => (&mut from_npm, package, '@'),
+            PackageSource::Conda(package) if tool.is_shipped() => (&mut shipped, package, '='),
+            PackageSource::Conda(package) => (&mut build_only, package, '='),
         };
         list.push(if version.is_empty() {
             package.to_owned()
@@ -114,17 +114,20 @@ pub(super) async fn wrapper(
         named.push(format!("{}={package}", tool.name()));
     }
     let (script, lists) =
-        (include_str!("runtime.sh"), [shipped, of_npm, only_built, named].map(|it| it.join(" ")));
+        (include_str!("runtime.sh"), [shipped, from_npm, build_only, named].map(|it| it.join(" ")));
     let name =
         blake3::hash(format!("{script} {lists:?} {}", directory.display()).as_bytes()).to_hex();
-    let installer = installer(caller, variables.get(MIRROR)).await?.display().to_string();
-    let words = ["/bin/sh", "-c", script, "sh", &installer, runtime::DIRECTORY, name.as_str()]
+    let installer = installer(context, variables.get(MIRROR_VARIABLE)).await?.display().to_string();
+    let args = ["/bin/sh", "-c", script, "sh", &installer, runtime::DIRECTORY, name.as_str()]
         .map(str::to_owned);
-    Ok(Some(Wrapper { words: words.into_iter().chain(lists).collect(), name: name.to_string() }))
+    Ok(Some(RuntimeWrapper {
+        args: args.into_iter().chain(lists).collect(),
+        name: name.to_string(),
+    }))
 }
 
 /// Takes the exact version from a line of the script. It prints these before the command can print anything.
-pub(super) fn note(
+pub(super) fn record_version(
     line: &str,
     tools: &BTreeMap<RuntimeTool, String>,
     versions: &mut BTreeMap<String, String>,
@@ -138,14 +141,17 @@ pub(super) fn note(
 }
 
 /// Adds the remedies to a failure of the installer, or of a build with these `versions`.
-pub(super) fn with_advice(mut failed: Failed, versions: &BTreeMap<String, String>) -> Failed {
+pub(super) fn with_advice(
+    mut failed: CommandError,
+    versions: &BTreeMap<String, String>,
+) -> CommandError {
     if failed.message.contains("No space left on device") {
         failed.message +=
             "\nThe disk of this server is full. Whatever is below /var/cache/baton may be deleted";
     } else if failed.message.contains(NOT_INSTALLED) {
         failed.message += "\nIf conda-forge lacks that version, write fewer of its numbers under [runtime], and loosen it in a Gemfile, too. If this server has no internet, name \
                            a mirror: baton env set MAMBA_CHANNEL_ALIAS --build=only. To use the servers' own programs, remove [runtime]";
-    } else if let Some(versions) = in_words(versions) {
+    } else if let Some(versions) = describe_versions(versions) {
         failed.message += &format!(
             "\nThe build had {versions}. If the project was made for other versions, name them under [runtime]"
         );
@@ -154,7 +160,7 @@ pub(super) fn with_advice(mut failed: Failed, versions: &BTreeMap<String, String
 }
 
 /// Names the versions of a build, if it has any.
-pub(super) fn in_words(versions: &BTreeMap<String, String>) -> Option<String> {
+pub(super) fn describe_versions(versions: &BTreeMap<String, String>) -> Option<String> {
     versions
         .iter()
         .map(|(name, version)| format!("{name} {version}"))
@@ -162,30 +168,37 @@ pub(super) fn in_words(versions: &BTreeMap<String, String>) -> Option<String> {
 }
 
 /// Returns the path of the installer, which is fetched once if the server has none.
-async fn installer(caller: &Caller, mirror: Option<&String>) -> Result<PathBuf, Failed> {
-    let path = Path::new(FETCHED).join(format!("micromamba-{VERSION}"));
-    if let Some(found) =
-        OF_SERVER.map(PathBuf::from).into_iter().chain([path.clone()]).find(|it| it.is_file())
+async fn installer(
+    context: &ClientContext,
+    mirror: Option<&String>,
+) -> Result<PathBuf, CommandError> {
+    let path = Path::new(DOWNLOAD_DIRECTORY).join(format!("micromamba-{VERSION}"));
+    if let Some(found) = SYSTEM_INSTALLERS
+        .map(PathBuf::from)
+        .into_iter()
+        .chain([path.clone()])
+        .find(|it| it.is_file())
     {
         return Ok(found);
     }
-    let failed = |why: String| {
-        Failed::refused(format!(
-            "[runtime] needs micromamba {VERSION}, which cannot be fetched: {why}\nPut it into /usr/local/bin on this server, or name a copy: baton \
-             env set {MIRROR} --build=only. To use the servers' own programs, remove [runtime] from baton.toml"
+    let failed = |reason: String| {
+        CommandError::refused(format!(
+            "[runtime] needs micromamba {VERSION}, which cannot be fetched: {reason}\nPut it into /usr/local/bin on this server, or name a copy: baton \
+             env set {MIRROR_VARIABLE} --build=only. To use the servers' own programs, remove [runtime] from baton.toml"
         ))
     };
-    let own = FILES.iter().find(|(processor, ..)| *processor == std::env::consts::ARCH);
-    let (_, name, hash) =
-        own.ok_or_else(|| failed(format!("baton knows none for {}", std::env::consts::ARCH)))?;
-    caller.tell(|| format!("fetching micromamba {VERSION}, which installs the runtimes"));
+    let download = FILES.iter().find(|(processor, ..)| *processor == std::env::consts::ARCH);
+    let (_, name, hash) = download
+        .ok_or_else(|| failed(format!("baton knows none for {}", std::env::consts::ARCH)))?;
+    context
+        .print_progress(|| format!("fetching micromamba {VERSION}, which installs the runtimes"));
     let address = mirror.cloned().unwrap_or_else(|| format!("{RELEASES}/{VERSION}/{name}"));
     let bytes = fetch(&address).await.map_err(failed)?;
     let stored = || {
-        Access::Public.directory(FETCHED)?;
-        let mut file = temporary_file(FETCHED, "micromamba")?;
+        FileAccess::Public.ensure_directory(DOWNLOAD_DIRECTORY)?;
+        let mut file = temporary_file(DOWNLOAD_DIRECTORY, "micromamba")?;
         file.write_all(&bytes).and_then(|()| file.as_file().sync_all())?;
-        if Checksum::of(file.path())?.to_string() != *hash {
+        if Checksum::of_file(file.path())?.to_string() != *hash {
             return Err(std::io::Error::other(format!(
                 "the file does not have the SHA-256 {hash}"
             )));
@@ -198,14 +211,19 @@ async fn installer(caller: &Caller, mirror: Option<&String>) -> Result<PathBuf, 
 
 async fn fetch(address: &str) -> Result<Vec<u8>, String> {
     let client =
-        http_client::builder()?.redirect(Policy::limited(5)).timeout(FETCHED_WITHIN).build();
-    let answer = client.map_err(http_client::reason)?.get(address).send().await;
-    let (mut answer, mut bytes) = (
-        answer.and_then(reqwest::Response::error_for_status).map_err(http_client::reason)?,
+        http_client::builder()?.redirect(Policy::limited(5)).timeout(DOWNLOAD_TIMEOUT).build();
+    let response = client.map_err(http_client::describe_error)?.get(address).send().await;
+    let (mut response, mut bytes) = (
+        response
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(http_client::describe_error)?,
         Vec::new(),
     );
-    while let Some(chunk) =
-        answer.chunk().await.map_err(http_client::reason)?.filter(|_| bytes.len() < BYTES_MAX)
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(http_client::describe_error)?
+        .filter(|_| bytes.len() < DOWNLOAD_BYTES_MAX)
     {
         bytes.extend(chunk);
     }
@@ -213,14 +231,22 @@ async fn fetch(address: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Leaves the runtimes in the files of the `release` if they are `shipped`, and otherwise deletes them. The build has ended.
-pub(super) fn settle(checkout: &Path, release: &Path, shipped: bool) -> Result<(), Failed> {
-    let (made, wanted) = (checkout.join(runtime::DIRECTORY), release.join(runtime::DIRECTORY));
-    let settled = match shipped {
-        true if made == wanted => Ok(()),
-        true => std::fs::rename(&made, wanted),
-        false => baton_files::remove::tree(&made),
+pub(super) fn ship_or_delete(
+    checkout: &Path,
+    release: &Path,
+    shipped: bool,
+) -> Result<(), CommandError> {
+    let (installed, destination) =
+        (checkout.join(runtime::DIRECTORY), release.join(runtime::DIRECTORY));
+    let result = match shipped {
+        true if installed == destination => Ok(()),
+        true => std::fs::rename(&installed, destination),
+        false => baton_files::remove::tree(&installed),
     };
-    settled.map_err(|error| {
-        Failed::refused(format!("the build has not left {} as it was: {error}", runtime::DIRECTORY))
+    result.map_err(|error| {
+        CommandError::refused(format!(
+            "the build has not left {} as it was: {error}",
+            runtime::DIRECTORY
+        ))
     })
 }

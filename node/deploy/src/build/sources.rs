@@ -8,53 +8,54 @@ use std::path::Path;
 use baton_base::id::ChunkHash;
 use ignore::WalkBuilder;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::HISTORY;
+use baton_files::walk::GIT_DIR;
 
 /// Bits of a mode that count: the kind of the file, and the rights that a release can have.
 const MODE_BITS: u32 = 0o170_755;
 
 /// Hash of the files of a project, without its `baton.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sources(blake3::Hash);
+pub(super) struct SourcesHash(blake3::Hash);
 
-impl Sources {
+impl SourcesHash {
     /// Returns the hash of the files together with the text of a `baton.toml`.
-    pub(super) fn with(self, definition: &str) -> ChunkHash {
+    pub(super) fn with_definition(self, definition: &str) -> ChunkHash {
         ChunkHash(*blake3::keyed_hash(self.0.as_bytes(), definition.as_bytes()).as_bytes())
     }
 }
 
 /// Hashes the path, kind, mode and content of everything in a directory. Times and owners differ in each checkout, and do not count.
 /// Unlike packing, this takes any name, because the release may have only the output of the build. Blocks.
-pub(super) fn hash(directory: &Path) -> Result<Sources, Failed> {
+pub(super) fn hash(directory: &Path) -> Result<SourcesHash, CommandError> {
     let mut walk = WalkBuilder::new(directory);
     walk.standard_filters(false)
-        .filter_entry(|it| {
-            it.file_name() != HISTORY && (it.depth(), it.file_name()) != (1, SERVICE_FILE.as_ref())
+        .filter_entry(|entry| {
+            entry.file_name() != GIT_DIR
+                && (entry.depth(), entry.file_name()) != (1, SERVICE_FILE.as_ref())
         })
         .sort_by_file_name(Ord::cmp);
     let paths: Result<Vec<_>, _> =
         walk.build().skip(1).map(|it| it.map(ignore::DirEntry::into_path)).collect();
-    let hashes = parallel::map_items(&paths.map_err(Failed::refused)?, |path| {
+    let hashes = parallel::map_items(&paths.map_err(CommandError::refused)?, |path| {
         hash_one(directory, path)
-            .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))
+            .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))
     })?;
-    Ok(Sources(blake3::hash(hashes.as_flattened())))
+    Ok(SourcesHash(blake3::hash(hashes.as_flattened())))
 }
 
 fn hash_one(directory: &Path, path: &Path) -> io::Result<[u8; 32]> {
-    let (found, mut hasher) = (path.symlink_metadata()?, blake3::Hasher::new());
-    hasher.update(&(found.mode() & MODE_BITS).to_le_bytes());
+    let (metadata, mut hasher) = (path.symlink_metadata()?, blake3::Hasher::new());
+    hasher.update(&(metadata.mode() & MODE_BITS).to_le_bytes());
     // No path has a zero byte, so that ends it.
     hasher
         .update(path.strip_prefix(directory).unwrap_or(path).as_os_str().as_encoded_bytes())
         .update(&[0]);
-    if found.is_file() {
+    if metadata.is_file() {
         hasher.update_reader(File::open(path)?)?;
-    } else if found.is_symlink() {
+    } else if metadata.is_symlink() {
         hasher.update(fs::read_link(path)?.as_os_str().as_encoded_bytes());
     }
     Ok(*hasher.finalize().as_bytes())
@@ -100,14 +101,14 @@ mod tests {
         );
         hash(directory.path())
             .unwrap()
-            .with(&fs::read_to_string(directory.path().join(SERVICE_FILE)).unwrap())
+            .with_definition(&fs::read_to_string(directory.path().join(SERVICE_FILE)).unwrap())
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn each_change_of_the_files_or_the_command_changes_the_hash_and_nothing_else_does(
+        fn hash_changes_only_with_the_files_or_the_command(
             content in "[a-z]{0,40}",
             change in select(&CHANGES[..]),
             no_change in select(&NO_CHANGES[..]),

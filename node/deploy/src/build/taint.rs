@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::file::replace_private;
 use baton_host::build_caches;
 use baton_mesh::trust::credential::Credential;
@@ -17,40 +17,40 @@ use baton_mesh::trust::credential::Credential;
 pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";
 
 /// State of the caches during a build.
-pub(super) struct Taint {
+pub(super) struct CacheTaint {
     file: PathBuf,
     valid: BTreeSet<String>,
     /// Whether a revoked key has built here. The cache of an engine stays, so the build must not use it.
     pub(super) is_revoked: bool,
 }
 
-impl Taint {
+impl CacheTaint {
     /// Records the key of a build that begins, and deletes what builds have left if an earlier key was revoked.
     pub(super) async fn begin(
-        caller: &Caller,
+        context: &ClientContext,
         group: &GroupName,
         key: Option<&Credential>,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, CommandError> {
         let file = Path::new(DIRECTORY).join(group.as_str());
         let mut keys = match std::fs::read_to_string(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => BTreeSet::new(),
-            text => text.map_err(failed)?.lines().map(str::to_owned).collect_set(),
+            text => text.map_err(cache_error)?.lines().map(str::to_owned).collect_set(),
         };
         if key.is_some_and(|key| keys.insert(key.key.to_string())) {
             store(&file, &keys)?;
         }
-        let mut revoked = caller.client.credentials().await?;
+        let mut revoked = context.client.credentials().await?;
         revoked.retain(|known| known.is_revoked && keys.remove(&known.key));
         if let Some(first) = revoked.first() {
-            caller.tell(|| {
+            context.print_progress(|| {
                 format!(
                     "the key {} has built here and was revoked, so this build uses no cache",
                     first.name
                 )
             });
-            let staying = build_caches::remove(group).map_err(failed)?;
+            let staying = build_caches::remove(group).map_err(cache_error)?;
             for mount in staying.mounts {
-                caller.console.warn(&format!(
+                context.console.warn(&format!(
                     "warning: {} is a mount point, and keeps whatever that key has written there",
                     build_caches::home(group).join(mount).display()
                 ));
@@ -60,16 +60,19 @@ impl Taint {
     }
 
     /// Forgets the revoked keys, after a build that has succeeded.
-    pub(super) fn end(self) -> Result<(), Failed> {
+    pub(super) fn end(self) -> Result<(), CommandError> {
         if self.is_revoked { store(&self.file, &self.valid) } else { Ok(()) }
     }
 }
 
-fn store(file: &Path, keys: &BTreeSet<String>) -> Result<(), Failed> {
+fn store(file: &Path, keys: &BTreeSet<String>) -> Result<(), CommandError> {
     let text = String::from_iter(keys.iter().map(|key| format!("{key}\n")));
-    Access::Private.directory(DIRECTORY).and_then(|()| replace_private(file, &text)).map_err(failed)
+    FileAccess::Private
+        .ensure_directory(DIRECTORY)
+        .and_then(|()| replace_private(file, &text))
+        .map_err(cache_error)
 }
 
-fn failed(error: io::Error) -> Failed {
-    Failed::error(format!("the caches of builds in /var/cache/baton: {error}"))
+fn cache_error(error: io::Error) -> CommandError {
+    CommandError::error(format!("the caches of builds in /var/cache/baton: {error}"))
 }

@@ -13,20 +13,20 @@ use baton_base::id::{GroupName, Version};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
 
-use super::guard::unit_of;
-use super::journal::Journal;
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
-use baton_api::systemctl::escaped;
+use super::guard::unit_name;
+use super::journal::JournalWriter;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::systemctl::escape_dollars;
+use baton_service::env_files::parse_entries;
 use baton_service::excerpt;
-use baton_service::secrets::Secrets;
+use baton_service::secrets::SecretRedactor;
 use baton_service::systemd::Systemd;
 use baton_service::systemd::journal::last_lines;
-use baton_service::systemd::task::TaskState;
-use baton_service::variables::entries;
+use baton_service::systemd::task::TaskUnitState;
 
 /// Last lines of the output in the message about a failure.
-const LINES: usize = 10;
+const ERROR_LINES: usize = 10;
 
 /// Time for the last output to arrive after a build has ended.
 const OUTPUT_GRACE: Duration = Duration::from_secs(2);
@@ -64,7 +64,7 @@ const LIMITS: [&str; 8] = [
 ];
 
 /// Build that is to run.
-pub(super) struct Job<'a> {
+pub(super) struct BuildContext<'a> {
     pub(super) group: &'a GroupName,
     /// Directory with the sources.
     pub(super) checkout: &'a Path,
@@ -80,14 +80,14 @@ pub(super) struct Job<'a> {
     pub(super) has_logins: bool,
 }
 
-impl Job<'_> {
+impl BuildContext<'_> {
     /// Returns the group's variables.
-    pub(super) fn values(&self) -> Result<BTreeMap<String, String>, Failed> {
+    pub(super) fn read_variables(&self) -> Result<BTreeMap<String, String>, CommandError> {
         let text = self.variables_file().map(std::fs::read_to_string).transpose();
-        let text = text.map_err(Failed::error)?.unwrap_or_default();
-        Ok(entries(&text)
+        let text = text.map_err(CommandError::error)?.unwrap_or_default();
+        Ok(parse_entries(&text)
             .into_iter()
-            .filter_map(|it| Some((it.name.to_owned(), it.value?.text)))
+            .filter_map(|entry| Some((entry.name.to_owned(), entry.value?.text)))
             .collect_map())
     }
 
@@ -98,54 +98,56 @@ impl Job<'_> {
     }
 }
 
-/// Runs the `words` in the unit of a build, and shows each line of their standard output to the person and to `watch`. The guard
+/// Runs the `args` in the unit of a build, and shows each line of their standard output to the person and to `watch`. The guard
 /// stops what is left.
 ///
 /// # Errors
 /// The build has failed. The message has its last lines.
 pub(super) async fn run(
-    caller: &Caller,
-    job: &Job<'_>,
+    context: &ClientContext,
+    job: &BuildContext<'_>,
     settings: &[String],
-    words: &[String],
+    args: &[String],
     mut watch: impl FnMut(&str),
-) -> Result<(), Failed> {
+) -> Result<(), CommandError> {
     let group = job.group;
     // The output reaches the logs of CI systems, and GitHub.
-    let secrets = Secrets::default();
-    secrets.learn(job.variables_file());
-    let mut command = systemd_run(job, &unit_of(group), settings, words);
+    let secrets = SecretRedactor::default();
+    secrets.add_files(job.variables_file());
+    let mut command = systemd_run(job, &unit_name(group), settings, args);
     let started = Instant::now();
     let running = command.spawn();
-    let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
+    let mut running =
+        running.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
     // The build itself writes to standard output alone, and systemd-run only says why it has not started.
-    let errors = running.stderr.take().map(last_words);
+    let errors = running.stderr.take().map(read_stderr);
     let mut lines = VecDeque::new();
-    let ended = match running.stdout.take() {
+    let exit = match running.stdout.take() {
         None => running.wait().await,
         Some(output) => {
-            let journal = Journal::open(group);
+            let journal = JournalWriter::open(group);
             let print = |line: &str| {
                 watch(line);
-                let line = secrets.hide(line);
-                caller.console.warn(&line);
+                let line = secrets.redact(line);
+                context.console.warn(&line);
                 journal.write(&line);
             };
-            let mut shown =
-                pin!(caller.await_step("the build's command", show(print, output, &mut lines)));
+            let mut shown = pin!(
+                context.await_step("the build's command", stream_output(print, output, &mut lines))
+            );
             tokio::select! {
                 () = &mut shown => running.wait().await,
-                ended = running.wait() => {
+                exit = running.wait() => {
                     // A build may have handed its output to a process that goes on.
                     let _ = timeout(OUTPUT_GRACE, shown).await;
-                    ended
+                    exit
                 }
             }
         }
     };
-    let mentions_memory = lines.iter().any(|line| tells_of_memory(line));
-    let lines = excerpt::of(lines.iter().map(|line| secrets.hide(line)), LINES);
-    match ended.map_err(Failed::error)?.success() {
+    let mentions_memory = lines.iter().any(|line| indicates_out_of_memory(line));
+    let lines = excerpt::extract(lines.iter().map(|line| secrets.redact(line)), ERROR_LINES);
+    match exit.map_err(CommandError::error)?.success() {
         true => Ok(()),
         false if started.elapsed() >= job.timeout => {
             let reason = format!("not done after {} s", job.timeout.as_secs());
@@ -155,37 +157,38 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the command that runs the `words` after the end of a build, with its limits. No guard is needed: the time limit
+/// Returns the command that runs the `args` after the end of a build, with its limits. No guard is needed: the time limit
 /// stops the unit.
-pub(super) fn question(
-    job: &Job<'_>,
+pub(super) fn query_command(
+    job: &BuildContext<'_>,
     mut settings: Vec<String>,
-    words: &[String],
+    args: &[String],
 ) -> tokio::process::Command {
     let shell = ["/bin/sh", "-c", r#"exec 2>&1; "$@"; exit 0"#, "sh"].map(str::to_owned);
     settings.push("CollectMode=inactive-or-failed".to_owned());
     // The next build of the group may begin meanwhile, and stops the unit of the builds. No group has a colon in its name.
-    let unit = unit_of(&format_args!("{}:{}", job.group, std::process::id()));
-    systemd_run(job, &unit, &settings, &[&shell, words].concat())
+    let unit = unit_name(&format_args!("{}:{}", job.group, std::process::id()));
+    systemd_run(job, &unit, &settings, &[&shell, args].concat())
 }
 
-/// Runs a [`question`], and returns the beginning of all that it prints, however it ends.
-pub(super) async fn output(question: &mut tokio::process::Command) -> Result<String, Failed> {
-    let running = question.kill_on_drop(true).spawn();
-    let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
+/// Runs a [`query_command`], and returns the beginning of all that it prints, however it ends.
+pub(super) async fn output(command: &mut tokio::process::Command) -> Result<String, CommandError> {
+    let running = command.kill_on_drop(true).spawn();
+    let mut running =
+        running.map_err(|error| CommandError::error(format!("systemd-run: {error}")))?;
     let mut bytes = Vec::new();
     if let Some(output) = running.stdout.take() {
-        output.take(LINE_BYTES_MAX).read_to_end(&mut bytes).await.map_err(Failed::error)?;
+        output.take(LINE_BYTES_MAX).read_to_end(&mut bytes).await.map_err(CommandError::error)?;
     }
-    bytes.extend(running.wait_with_output().await.map_err(Failed::error)?.stderr);
+    bytes.extend(running.wait_with_output().await.map_err(CommandError::error)?.stderr);
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn systemd_run(
-    job: &Job<'_>,
+    job: &BuildContext<'_>,
     unit: &str,
     settings: &[String],
-    words: &[String],
+    args: &[String],
 ) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("systemd-run");
     command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
@@ -193,22 +196,22 @@ fn systemd_run(
     command.arg(format!("--description=baton builds {} for {}", job.version, job.group));
     let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
     let all = LIMITS.into_iter().chain(settings.iter().chain([&time]).map(String::as_str));
-    for setting in all.filter(|it| baton_host::older_systemd::knows(it)) {
+    for setting in all.filter(|it| baton_host::systemd_compat::supports(it)) {
         command.args(["-p", setting]);
     }
-    command.arg("--").args(words.iter().map(|it| escaped(it)));
+    command.arg("--").args(args.iter().map(|it| escape_dollars(it)));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
 /// Returns whether a line of a build's output says that a program has lacked memory, or was killed as the kernel does then.
-fn tells_of_memory(line: &str) -> bool {
+fn indicates_out_of_memory(line: &str) -> bool {
     let line = line.to_lowercase();
     MEMORY_SIGNS.iter().any(|sign| line.contains(sign)) || line.trim_end().ends_with("killed")
 }
 
 /// Returns what a process has written to its standard error.
-async fn last_words(errors: impl AsyncRead + Unpin) -> String {
+async fn read_stderr(errors: impl AsyncRead + Unpin) -> String {
     let mut text = Vec::new();
     let mut errors = errors.take(LINE_BYTES_MAX);
     let _ = timeout(OUTPUT_GRACE, errors.read_to_end(&mut text)).await;
@@ -217,7 +220,7 @@ async fn last_words(errors: impl AsyncRead + Unpin) -> String {
 
 /// Prints the output of a build as it comes, and keeps its last lines. Standard output is for results, so this goes to standard
 /// error.
-async fn show(
+async fn stream_output(
     mut warn: impl FnMut(&str),
     output: impl AsyncRead + Unpin,
     last: &mut VecDeque<String>,
@@ -233,7 +236,7 @@ async fn show(
         // A progress bar writes over its line again and again.
         let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
         warn(line);
-        if last.len() == excerpt::READ_MAX {
+        if last.len() == excerpt::INPUT_LINES_MAX {
             last.pop_front();
         }
         last.push_back(line.to_owned());
@@ -242,27 +245,28 @@ async fn show(
 
 /// Finds out why a build has failed. `errors` are the messages of systemd-run.
 async fn explain(
-    job: &Job<'_>,
+    job: &BuildContext<'_>,
     (mut lines, mentions_memory): (Vec<String>, bool),
     errors: Option<impl Future<Output = String>>,
-) -> Failed {
-    let (reason, invocation, is_killed) = match Systemd::default().task(&unit_of(job.group)).await {
-        Ok(TaskState::Failed { invocation, code }) => {
-            (format!("exit code {code}"), invocation, code == KILLED)
-        }
-        Ok(TaskState::Interrupted { invocation, result }) => {
-            (in_words(&result), invocation, result == "oom-kill")
-        }
-        _ => {
-            let errors = match errors {
-                Some(errors) => errors.await,
-                None => String::new(),
-            };
-            return failure("systemd has not started it", vec![errors]);
-        }
-    };
+) -> CommandError {
+    let (reason, invocation, is_killed) =
+        match Systemd::default().task_state(&unit_name(job.group)).await {
+            Ok(TaskUnitState::Failed { invocation, code }) => {
+                (format!("exit code {code}"), invocation, code == KILLED)
+            }
+            Ok(TaskUnitState::Interrupted { invocation, result }) => {
+                (describe_result(&result), invocation, result == "oom-kill")
+            }
+            _ => {
+                let errors = match errors {
+                    Some(errors) => errors.await,
+                    None => String::new(),
+                };
+                return failure("systemd has not started it", vec![errors]);
+            }
+        };
     if lines.is_empty() {
-        lines = last_lines(&invocation, LINES).await;
+        lines = last_lines(&invocation, ERROR_LINES).await;
     }
     lines.extend((is_killed || mentions_memory).then(|| {
         format!(
@@ -275,12 +279,12 @@ async fn explain(
 }
 
 /// Returns the message about a failed build. Its first line is short, so that all of it fits into a report to GitHub.
-fn failure(reason: &str, lines: Vec<String>) -> Failed {
-    Failed::refused([vec![format!("the build failed: {reason}")], lines].concat().join("\n"))
+fn failure(reason: &str, lines: Vec<String>) -> CommandError {
+    CommandError::refused([vec![format!("the build failed: {reason}")], lines].concat().join("\n"))
 }
 
 /// Describes a unit's `Result`.
-fn in_words(result: &str) -> String {
+fn describe_result(result: &str) -> String {
     match result {
         "oom-kill" => "out of memory".to_owned(),
         result => format!("stopped ({result})"),
@@ -292,12 +296,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_lines_are_kept_and_progress_bars_only_once() {
+    async fn last_lines_are_kept_and_progress_bars_collapse() {
         let output: String = (0..300).map(|number| format!("line {number}\n")).collect();
         let output = format!("{output}10 %\r100 %\nlast");
         let mut lines = VecDeque::new();
-        show(|_| {}, output.as_bytes(), &mut lines).await;
-        assert_eq!(lines.len(), excerpt::READ_MAX);
+        stream_output(|_| {}, output.as_bytes(), &mut lines).await;
+        assert_eq!(lines.len(), excerpt::INPUT_LINES_MAX);
         assert_eq!(lines.iter().skip(197).collect::<Vec<_>>(), ["line 299", "100 %", "last"]);
     }
 }

@@ -10,14 +10,14 @@ use serde::Deserialize;
 const SCRIPT: &str = include_str!("django_settings.py");
 
 /// Beginning of the line with the answer. Settings may print other lines.
-const MARK: &str = "baton-django ";
+const OUTPUT_PREFIX: &str = "baton-django ";
 
 /// Places of a project's Python.
-const PYTHONS: [&str; 2] = ["venv/bin/python", ".venv/bin/python"];
+const PYTHON_PATHS: [&str; 2] = ["venv/bin/python", ".venv/bin/python"];
 
 /// Answer of the script. Its paths are absolute.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct Settings {
+pub(crate) struct DjangoSettings {
     debug: bool,
     hosts: Vec<String>,
     uploads: Option<PathBuf>,
@@ -32,7 +32,7 @@ pub(crate) struct Settings {
 }
 
 /// Group that is to run the project.
-pub(crate) struct Place<'a> {
+pub(crate) struct TargetGroup<'a> {
     pub(crate) group: &'a GroupName,
     pub(crate) settings: &'a SettingsView,
     /// Directory in which the service sees its release.
@@ -42,7 +42,7 @@ pub(crate) struct Place<'a> {
 }
 
 /// Returns the command that asks the project in `files`; `None` if that is no Django project with its own Python.
-pub(crate) fn question(spec: &ServiceSpec, files: &Path) -> Option<Vec<String>> {
+pub(crate) fn query_command(spec: &ServiceSpec, files: &Path) -> Option<Vec<String>> {
     let (member, command) = match spec.run.command.as_slice() {
         [env, option, member, rest @ ..] if env == "env" && option == "-C" => {
             (member.as_str(), rest)
@@ -51,12 +51,13 @@ pub(crate) fn question(spec: &ServiceSpec, files: &Path) -> Option<Vec<String>> 
     };
     // Root follows no link of the build here, and only learns whether the names exist.
     let has = |path: &str| files.join(member).join(path).symlink_metadata().is_ok();
-    let python = PYTHONS.into_iter().find(|python| has(python)).filter(|_| has("manage.py"))?;
-    let words = command.iter().flat_map(|word| word.split([' ', ':']));
+    let python =
+        PYTHON_PATHS.into_iter().find(|python| has(python)).filter(|_| has("manage.py"))?;
+    let args = command.iter().flat_map(|word| word.split([' ', ':']));
     let module =
-        words.into_iter().find(|word| matches!(word.rsplit('.').next(), Some("wsgi" | "asgi")));
-    let words = ["/usr/bin/env", "-C", member, python, "-c", SCRIPT, module.unwrap_or_default()];
-    Some(words.map(str::to_owned).into())
+        args.into_iter().find(|word| matches!(word.rsplit('.').next(), Some("wsgi" | "asgi")));
+    let args = ["/usr/bin/env", "-C", member, python, "-c", SCRIPT, module.unwrap_or_default()];
+    Some(args.map(str::to_owned).into())
 }
 
 /// Returns whether `ALLOWED_HOSTS` has a name, by the rules of Django's `validate_host`.
@@ -68,20 +69,23 @@ fn allows(hosts: &[String], name: &str) -> bool {
     })
 }
 
-impl Settings {
-    /// Reads the output of the [`question`].
-    pub(crate) fn in_output(output: &str) -> Option<Self> {
-        serde_json::from_str(output.lines().rev().find_map(|line| line.strip_prefix(MARK))?).ok()
+impl DjangoSettings {
+    /// Reads the output of the [`query_command`].
+    pub(crate) fn from_output(output: &str) -> Option<Self> {
+        serde_json::from_str(
+            output.lines().rev().find_map(|line| line.strip_prefix(OUTPUT_PREFIX))?,
+        )
+        .ok()
     }
 
     /// Returns what would fail or do harm in a group.
-    pub(crate) fn faults(&self, spec: &ServiceSpec, place: &Place<'_>) -> Vec<String> {
-        let (group, mut faults) = (place.group, Vec::new());
+    pub(crate) fn problems(&self, spec: &ServiceSpec, target: &TargetGroup<'_>) -> Vec<String> {
+        let (group, mut problems) = (target.group, Vec::new());
         if self.debug {
-            faults.push(format!("Django has DEBUG = True with the variables of {group}, which shows your code and settings to every visitor"));
+            problems.push(format!("Django has DEBUG = True with the variables of {group}, which shows your code and settings to every visitor"));
         }
         let domains =
-            Vec::from_iter(place.settings.domains.names.iter().map(|domain| domain.as_str()));
+            Vec::from_iter(target.settings.domains.names.iter().map(|domain| domain.as_str()));
         let probed = spec
             .ready
             .question
@@ -95,16 +99,16 @@ impl Settings {
         refused.retain(|name| !allows(&self.hosts, &name.to_ascii_lowercase()));
         refused.dedup();
         if !refused.is_empty() {
-            faults.push(format!(
+            problems.push(format!(
                 "Django answers 400 for {}, because ALLOWED_HOSTS lacks that. Add it there, or to the variable that the settings read",
                 refused.join(", ")
             ));
         }
         let written = self.databases.iter().map(|path| ("its SQLite database", path));
         for (what, path) in written.chain(self.uploads.iter().map(|path| ("uploads", path))) {
-            let Ok(inside) = path.strip_prefix(place.directory) else { continue };
+            let Ok(inside) = path.strip_prefix(target.directory) else { continue };
             if inside.as_os_str().is_empty()
-                || place.persist.iter().any(|kept| inside.starts_with(kept))
+                || target.persist.iter().any(|kept| inside.starts_with(kept))
             {
                 continue;
             }
@@ -113,17 +117,17 @@ impl Settings {
                 true => "which the next release does not see",
                 false => "which is read-only",
             };
-            faults.push(format!("Django keeps {what} in {inside}, {fate}. To keep that path: baton group set {group} --persist {inside}"));
+            problems.push(format!("Django keeps {what} in {inside}, {fate}. To keep that path: baton group set {group} --persist {inside}"));
         }
         // A person's own nginx, or own lines, may send these files.
         let has_only_batons_site =
-            place.settings.has_balancer_site() && place.settings.lines.is_empty();
+            target.settings.has_balancer_site() && target.settings.lines.is_empty();
         if self.has_static && self.sends_static && !self.finds_static && !self.debug {
-            faults.push("pages will lack their styles, because Django's STATIC_ROOT is empty or not set. Set it, and run collectstatic in the command under [build]".to_owned());
+            problems.push("pages will lack their styles, because Django's STATIC_ROOT is empty or not set. Set it, and run collectstatic in the command under [build]".to_owned());
         } else if self.has_static && !self.sends_static && has_only_batons_site {
-            faults.push("pages will lack their styles, because nothing sends Django's static files. Add WhiteNoise to the project".to_owned());
+            problems.push("pages will lack their styles, because nothing sends Django's static files. Add WhiteNoise to the project".to_owned());
         }
-        faults
+        problems
     }
 }
 
@@ -133,35 +137,38 @@ mod tests {
 
     use super::*;
 
-    fn faults(settings: &Settings) -> String {
+    fn problems(settings: &DjangoSettings) -> String {
         let spec = parse("run.command = ['a']\nready.tcp = 80").unwrap().spec.unwrap();
         let mut view = SettingsView::default();
         view.domains.names = vec!["www.shop.example".parse().unwrap()];
         let (group, persist) = ("web".parse().unwrap(), ["data".into()]);
-        let place = Place {
+        let target = TargetGroup {
             group: &group,
             settings: &view,
             directory: Path::new("/srv/web"),
             persist: &persist,
         };
-        settings.faults(&spec, &place).join("\n")
+        settings.problems(&spec, &target).join("\n")
     }
 
     #[test]
     fn settings_that_fit_the_group_get_no_warning() {
         let line = r#"baton-django {"debug": false, "hosts": [".Shop.example"], "uploads": "/srv/web/data/media", "databases": ["/mnt/a.db"], "has_static": true, "sends_static": true, "finds_static": true}"#;
-        assert_eq!(faults(&Settings::in_output(&format!("loading\n{line}\n")).unwrap()), "");
+        assert_eq!(
+            problems(&DjangoSettings::from_output(&format!("loading\n{line}\n")).unwrap()),
+            ""
+        );
     }
 
     #[test]
-    fn each_setting_that_does_not_fit_is_named() {
-        let said = faults(&Settings {
+    fn each_unsuitable_setting_is_reported() {
+        let warnings = problems(&DjangoSettings {
             debug: true,
             hosts: vec!["shop.example".to_owned()],
             uploads: Some("/srv/web/static/media".into()),
             databases: vec!["/srv/web/dev.db".into()],
             has_static: true,
-            ..Settings::default()
+            ..DjangoSettings::default()
         });
         for part in [
             "DEBUG",
@@ -170,7 +177,7 @@ mod tests {
             "--persist dev.db",
             "WhiteNoise",
         ] {
-            assert!(said.contains(part), "{said}");
+            assert!(warnings.contains(part), "{warnings}");
         }
     }
 }

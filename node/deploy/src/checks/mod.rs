@@ -7,27 +7,31 @@ mod script;
 
 use std::path::Path;
 
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
-use baton_api::needs::{Demands, Need};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::requirements::{Necessity, ReleaseRequirements};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
-use baton_service::adopted::changes::config_here;
+use baton_service::adopted::changes::local_config;
 use baton_service::directory::persist;
-use baton_service::needs::lacks::Lacks;
-use baton_source::composer::Platform;
+use baton_service::requirements::missing::RequirementsReport;
+use baton_source::composer::PhpRequirements;
 use baton_source::{definition, migrations};
 
 /// Names what the sources of a release need, and will not get.
-pub(crate) async fn of_sources(caller: &Caller, group: &GroupName, sources: &Path) {
+pub(crate) async fn check_sources(context: &ClientContext, group: &GroupName, sources: &Path) {
     let Some(spec) = definition::spec_of(sources) else { return };
-    let in_service = current_link(&caller.data_dir, group);
-    let settings = config_here(&caller.data_dir).and_then(|mut config| config.groups.remove(group));
-    let is_php = settings.as_ref().is_some_and(|it| it.site == Some(baton_host::site::Site::Php));
+    let in_service = current_link(&context.data_dir, group);
+    let settings =
+        local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
+    let is_php = settings
+        .as_ref()
+        .is_some_and(|config| config.site == Some(baton_host::site::SiteKind::Php));
     let is_static = spec.is_files && !is_php;
-    let is_run = !spec.tasks.is_empty() || migrations::are_run_by(&spec.run.command.join(" "));
-    if let Some(directory) = migrations::directory(sources).filter(|_| !is_run && !is_static) {
+    let is_run =
+        !spec.tasks.is_empty() || migrations::is_migration_command(&spec.run.command.join(" "));
+    if let Some(directory) = migrations::find_directory(sources).filter(|_| !is_run && !is_static) {
         let names = |top: &Path| {
             let entries = top.join(&directory).read_dir().ok()?;
             Some(entries.flatten().map(|entry| entry.file_name()).collect_set())
@@ -36,45 +40,51 @@ pub(crate) async fn of_sources(caller: &Caller, group: &GroupName, sources: &Pat
         let is_new =
             match names(&in_service).zip(names(sources)) {
                 Some((old, new)) => !new.is_subset(&old),
-                None => caller.client.status().await.is_ok_and(|status| {
+                None => context.client.status().await.is_ok_and(|status| {
                     status.group(group).is_some_and(|view| view.version.is_none())
                 }),
             };
         if is_new {
-            caller.console.warn(&format!("warning: {}", migrations::remark(&directory)));
+            context.console.warn(&format!("warning: {}", migrations::warning(&directory)));
         }
     }
     if is_php {
-        compare_php(caller, sources).await;
+        compare_php(context, sources).await;
     }
 }
 
 /// Warns if this server's PHP is not one that `composer.json` allows.
-async fn compare_php(caller: &Caller, sources: &Path) {
-    let platform = Platform::of(sources);
+async fn compare_php(context: &ClientContext, sources: &Path) {
+    let platform = PhpRequirements::read(sources);
     let Some(range) = &platform.php else { return };
-    let demands =
-        Demands { programs: [("php".to_owned(), Need::Likely)].into(), ..Demands::default() };
-    let here = Lacks::here("the release", &demands).await.versions.remove("php");
+    let demands = ReleaseRequirements {
+        programs: [("php".to_owned(), Necessity::Likely)].into(),
+        ..ReleaseRequirements::default()
+    };
+    let here = RequirementsReport::check("the release", &demands).await.versions.remove("php");
     if let Some(version) = here.filter(|version| !platform.accepts(version)) {
-        caller.console.warn(&format!(
+        context.console.warn(&format!(
             "warning: composer.json needs PHP {range}, and this server has {version}. Install a fitting PHP-FPM on the servers"
         ));
     }
 }
 
 /// Refuses finished files that lack the script of a command. Blocks.
-pub(crate) fn of_files(caller: &Caller, group: &GroupName, files: &Path) -> Result<(), Failed> {
+pub(crate) fn check_files(
+    context: &ClientContext,
+    group: &GroupName,
+    files: &Path,
+) -> Result<(), CommandError> {
     let Some(spec) = definition::spec_of(files).filter(|spec| spec.container.is_none()) else {
         return Ok(());
     };
-    let unit = config_here(&caller.data_dir).and_then(|mut config| config.groups.remove(group));
-    let in_service = current_link(&caller.data_dir, group);
-    let is_of_server = |path: &Path| {
+    let unit = local_config(&context.data_dir).and_then(|mut config| config.groups.remove(group));
+    let in_service = current_link(&context.data_dir, group);
+    let is_on_server = |path: &Path| {
         unit.as_ref().map(|settings| &settings.unit).is_some_and(|unit| {
             persist::paths(unit).iter().any(|kept| path.starts_with(kept))
                 || (unit.directory.join(path).exists() && !in_service.join(path).exists())
         })
     };
-    script::check(&spec, files, is_of_server).map_err(Failed::refused)
+    script::check(&spec, files, is_on_server).map_err(CommandError::refused)
 }

@@ -2,9 +2,9 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use baton_api::text::named;
+use baton_api::text::list_paths;
 use baton_files::exclusions::Exclusions;
-use baton_source::contents::Contents;
+use baton_source::contents::DirectoryScan;
 use baton_spec::runtime::DIRECTORY as RUNTIME;
 use baton_spec::service::ServiceSpec;
 
@@ -20,19 +20,19 @@ const INTERPRETERS: [(&str, &[&str]); 7] = [
 ];
 
 /// Directories with the files of others, which are never suggested.
-const FOREIGN: [&str; 4] = ["node_modules", "site-packages", "vendor", RUNTIME];
+const THIRD_PARTY_DIRECTORIES: [&str; 4] = ["node_modules", "site-packages", "vendor", RUNTIME];
 
 /// Script of a command.
 struct Script<'a> {
     /// Directory in which the command runs.
     directory: &'a Path,
-    word: &'a str,
+    argument: &'a str,
     is_for_node: bool,
 }
 
 impl<'a> Script<'a> {
     /// Returns the script of a command, if its words leave no doubt about it.
-    fn of(command: &'a [String]) -> Option<Self> {
+    fn from_command(command: &'a [String]) -> Option<Self> {
         let (directory, command) = match command {
             [env, option, directory, rest @ ..] if env == "env" && option == "-C" => {
                 (directory.as_str(), rest)
@@ -42,9 +42,9 @@ impl<'a> Script<'a> {
         let (program, arguments) = command.split_first()?;
         let name =
             program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
-        let (_, endings) = INTERPRETERS.iter().find(|(interpreter, _)| *interpreter == name)?;
-        let place = arguments.iter().position(|word| !word.starts_with('-'))?;
-        let (options, word) = (arguments.get(..place)?, arguments.get(place)?);
+        let (_, extensions) = INTERPRETERS.iter().find(|(interpreter, _)| *interpreter == name)?;
+        let index = arguments.iter().position(|word| !word.starts_with('-'))?;
+        let (options, word) = (arguments.get(..index)?, arguments.get(index)?);
         // The word may be the value of an option, such as a module of `-m` or `--require`.
         let is_script = match options.last() {
             None => name != "java",
@@ -55,12 +55,13 @@ impl<'a> Script<'a> {
                     || option.starts_with("--enable-")
                     || option == "-u";
                 has_value
-                    && Path::new(word)
-                        .extension()
-                        .is_some_and(|it| endings.iter().any(|ending| it == *ending))
+                    && Path::new(word).extension().is_some_and(|actual| {
+                        extensions.iter().any(|extension| actual == *extension)
+                    })
             }
         };
-        let script = Self { directory: Path::new(directory), word, is_for_node: name == "node" };
+        let script =
+            Self { directory: Path::new(directory), argument: word, is_for_node: name == "node" };
         let is_inside = script
             .directory
             .join(word)
@@ -70,13 +71,14 @@ impl<'a> Script<'a> {
     }
 
     /// Returns the paths in the release at which the interpreter looks.
-    fn places(&self) -> Vec<PathBuf> {
-        let endings: &[_] = if self.is_for_node { &["", ".js", ".json", ".node"] } else { &[""] };
-        let place = |ending| {
-            let path = self.directory.join(format!("{}{ending}", self.word));
+    fn candidate_paths(&self) -> Vec<PathBuf> {
+        let extensions: &[_] =
+            if self.is_for_node { &["", ".js", ".json", ".node"] } else { &[""] };
+        let with_extension = |extension| {
+            let path = self.directory.join(format!("{}{extension}", self.argument));
             path.components().filter(|part| *part != Component::CurDir).collect()
         };
-        endings.iter().map(place).collect()
+        extensions.iter().map(with_extension).collect()
     }
 }
 
@@ -84,9 +86,9 @@ impl<'a> Script<'a> {
 pub(super) fn check(
     spec: &ServiceSpec,
     files: &Path,
-    is_of_server: impl Fn(&Path) -> bool,
+    is_on_server: impl Fn(&Path) -> bool,
 ) -> Result<(), String> {
-    let exclusions = Exclusions::of(files).unwrap_or_default();
+    let exclusions = Exclusions::load(files).unwrap_or_default();
     let workers =
         spec.workers.iter().map(|(name, run)| (format!("the worker {name}"), &run.command));
     let tasks =
@@ -94,43 +96,45 @@ pub(super) fn check(
     for (owner, command) in
         [("the service".to_owned(), &spec.run.command)].into_iter().chain(workers).chain(tasks)
     {
-        let Some(script) = Script::of(command) else { continue };
-        let places = script.places();
-        let present = places.iter().find(|place| files.join(place).exists());
-        let remedy = match present {
-            _ if places.iter().any(|place| is_of_server(place)) => continue,
-            Some(place) if !place.as_os_str().is_empty() && exclusions.covers_file(place) => {
+        let Some(script) = Script::from_command(command) else { continue };
+        let candidates = script.candidate_paths();
+        let existing = candidates.iter().find(|path| files.join(path).exists());
+        let remedy = match existing {
+            _ if candidates.iter().any(|path| is_on_server(path)) => continue,
+            Some(path) if !path.as_os_str().is_empty() && exclusions.excludes_file(path) => {
                 "exclude in baton.toml leaves that out of the release".to_owned()
             }
             Some(_) => continue,
-            None => match namesakes(files, &places).as_slice() {
+            None => match files_with_same_name(files, &candidates).as_slice() {
                 [] => {
                     "the release has no such file. Correct the command or the build in baton.toml"
                         .to_owned()
                 }
                 others => format!(
                     "the release has no such file. It has {}. If that is meant, write its path into the command in baton.toml",
-                    named(others)
+                    list_paths(others)
                 ),
             },
         };
         return Err(format!(
             "nothing was deployed, because {owner} starts {}, and {remedy}",
-            script.word
+            script.argument
         ));
     }
     Ok(())
 }
 
 /// Returns the files of a release that have the name of one of these paths, the most similar first.
-fn namesakes(files: &Path, places: &[PathBuf]) -> Vec<PathBuf> {
-    let mut found = Contents::of(files).files;
+fn files_with_same_name(files: &Path, candidates: &[PathBuf]) -> Vec<PathBuf> {
+    let mut found = DirectoryScan::new(files).files;
     found.retain(|file| {
-        places.iter().any(|place| place.file_name() == file.file_name())
-            && !file.iter().any(|part| FOREIGN.iter().any(|foreign| part == *foreign))
+        candidates.iter().any(|path| path.file_name() == file.file_name())
+            && !file
+                .iter()
+                .any(|part| THIRD_PARTY_DIRECTORIES.iter().any(|foreign| part == *foreign))
     });
     found.sort_by_key(|file| {
-        (!places.iter().any(|place| file.ends_with(place)), file.iter().count(), file.clone())
+        (!candidates.iter().any(|path| file.ends_with(path)), file.iter().count(), file.clone())
     });
     found
 }
@@ -158,8 +162,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_script_is_refused_with_the_file_of_that_name() {
-        for (command, said) in [
+    fn missing_script_is_rejected_and_a_file_of_that_name_suggested() {
+        for (command, expected) in [
             ("node bin/server.js", "It has build/bin/server.js. "),
             ("node --enable-source-maps ./bin/server.js", "It has build/bin/server.js. "),
             ("node dist/main", "It has dist/src/main.js. "),
@@ -167,8 +171,8 @@ mod tests {
             ("java -Xmx1g -jar app.jar", "no such file. Correct"),
             ("venv/bin/python3.12 tools/run.py", "exclude"),
         ] {
-            let refusal = checked(command).unwrap_err();
-            assert!(refusal.contains(said), "{refusal}");
+            let error = checked(command).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 

@@ -11,133 +11,137 @@ use baton_rollout::follow::{
 };
 use tokio::sync::Notify;
 
-use super::Settings;
-use super::report::{Reporter, State};
-use super::source::{Latest, Source};
-use crate::input::{Files, Input, Place};
-use crate::{Request, plan};
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
+use super::FollowSettings;
+use super::report::{GithubReporter, GithubStatus};
+use super::source::{FollowedSource, LatestTarget};
+use crate::input::{FileInput, Input, SourceLocation};
+use crate::{DeployOptions, plan};
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::health::FollowerState;
 use baton_api::request::Accepted;
 use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
 use baton_host::clock;
 use baton_host::follower_state;
-use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
-use baton_source::asset::AssetChoice;
+use baton_host::keys::{NOT_A_PUBLISHER, local_signer};
+use baton_source::asset::AssetOptions;
 use baton_source::git::Repository;
-use baton_source::github::Github;
+use baton_source::github::GithubClient;
 
 /// Checks that this server may make releases and deploy them. Otherwise it would report each push as a failure, although another
 /// server may deploy it.
-fn check_key(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
-    let signer = signer_here(caller)?;
+fn check_key(context: &ClientContext, group: &GroupName) -> Result<(), CommandError> {
+    let signer = local_signer(context)?;
     let rights = signer.as_ref().map(|signer| &signer.credential().rights);
     let may_deploy = rights.is_some_and(|rights| {
-        let may_order = rights.groups.contains(group) || rights.deployments.contains(group);
-        may_order && !rights.services.is_empty()
+        let may_submit = rights.groups.contains(group) || rights.deployments.contains(group);
+        may_submit && !rights.services.is_empty()
     });
-    may_deploy.then_some(()).ok_or_else(|| Failed::refused(NOT_A_PUBLISHER))
+    may_deploy.then_some(()).ok_or_else(|| CommandError::refused(NOT_A_PUBLISHER))
 }
 
 /// Checks a source, and deploys what is new there.
-pub(super) struct Follower<'a> {
-    caller: &'a Caller,
-    pub(super) source: Source,
+pub(super) struct FollowDriver<'a> {
+    context: &'a ClientContext,
+    pub(super) source: FollowedSource,
     group: &'a GroupName,
     /// Group that gets each target first.
     after: Option<&'a GroupName>,
-    reporter: Option<Reporter>,
+    reporter: Option<GithubReporter>,
     decisions: follow::Follower,
     /// Reason to wait that the last check has found.
-    waits_for: Option<String>,
+    wait_reason: Option<String>,
     /// Time since which pushes have waited for the first group.
-    waits_since: Option<Instant>,
+    waiting_since: Option<Instant>,
     arguments: Vec<String>,
 }
 
 /// Time after which the wait for the first group is a problem.
-const HELD_UP_AFTER: Duration = Duration::from_secs(30 * 60);
+const HELD_UP_THRESHOLD: Duration = Duration::from_secs(30 * 60);
 
 /// Returns the words with which another server would follow the same source.
-fn arguments(settings: &Settings) -> Vec<String> {
-    let Settings { source, releases, asset, after, token_file, api, .. } = settings;
+fn arguments(settings: &FollowSettings) -> Vec<String> {
+    let FollowSettings { source, releases, asset, after, token_file, api, .. } = settings;
     // In an address of ssh, the user is no token.
     let is_plain = source.starts_with("git+ssh://")
         && Repository::parse(source).is_some_and(|repository| !repository.has_password());
-    let words = [
+    let args = [
         Some(if is_plain { source.clone() } else { Repository::without_credentials(source) }),
         releases.then(|| "--releases".to_owned()),
         asset.as_ref().map(|name| format!("--asset={name}")),
         after.as_ref().map(|first| format!("--after={first}")),
         token_file.as_ref().map(|path| format!("--github-token-file={}", path.display())),
-        (api != baton_source::github::API && !api.contains('@')).then(|| format!("--api={api}")),
+        (api != baton_source::github::DEFAULT_API_URL && !api.contains('@'))
+            .then(|| format!("--api={api}")),
     ];
-    words.into_iter().flatten().collect()
+    args.into_iter().flatten().collect()
 }
 
-impl<'a> Follower<'a> {
-    pub(super) fn new(caller: &'a Caller, settings: &'a Settings) -> Result<Self, Failed> {
-        let Settings { source, group, api, .. } = settings;
-        check_key(caller, group)?;
+impl<'a> FollowDriver<'a> {
+    pub(super) fn new(
+        context: &'a ClientContext,
+        settings: &'a FollowSettings,
+    ) -> Result<Self, CommandError> {
+        let FollowSettings { source, group, api, .. } = settings;
+        check_key(context, group)?;
         let repository = Repository::parse(source).ok_or_else(|| {
             let text = format!(
                 "{source} names no repository: write github:OWNER/REPOSITORY#BRANCH, or put git+ before an address of git: git+URL#BRANCH"
             );
-            Failed::refused(text)
+            CommandError::refused(text)
         })?;
         let repository = repository.with_token(settings.token_file.as_deref())?;
         let reporter = match repository.token() {
-            Some(_) => Some(Reporter::new(
-                Github::of(&repository, api)?,
+            Some(_) => Some(GithubReporter::new(
+                GithubClient::new(&repository, api)?,
                 group,
-                Arc::clone(&caller.console),
+                Arc::clone(&context.console),
             )),
             None => None,
         };
         let source = match settings.releases {
             true => {
                 let (asset, api) = (settings.asset.clone(), Some(api.clone()));
-                let asset = AssetChoice { asset, api, ..AssetChoice::default() };
-                Source::releases(repository, asset)?
+                let asset = AssetOptions { asset, api, ..AssetOptions::default() };
+                FollowedSource::releases(repository, asset)?
             }
-            false => Source::Branch(repository),
+            false => FollowedSource::Branch(repository),
         };
         Ok(Self {
-            caller,
+            context,
             source,
             group,
             after: settings.after.as_ref(),
             reporter,
             decisions: follow::Follower::new(group.clone(), settings.after.clone()),
-            waits_for: None,
-            waits_since: None,
+            wait_reason: None,
+            waiting_since: None,
             arguments: arguments(settings),
         })
     }
 
     /// Checks the source again and again.
-    pub(super) async fn follow(&mut self, every: Duration, trigger: &Notify) {
-        self.caller.console.print(&format!("following {} for {}", self.source, self.group));
-        let mut last_obstacle = String::new();
+    pub(super) async fn follow(&mut self, interval: Duration, trigger: &Notify) {
+        self.context.console.print(&format!("following {} for {}", self.source, self.group));
+        let mut last_error = String::new();
         loop {
-            let waited = self.waits_for.take();
+            let waited = self.wait_reason.take();
             let checked = self.check().await;
-            if let Some(reason) = self.waits_for.as_ref().filter(|_| self.waits_for != waited) {
-                self.caller.console.print(reason);
+            if let Some(reason) = self.wait_reason.as_ref().filter(|_| self.wait_reason != waited) {
+                self.context.console.print(reason);
             }
             self.record(checked.as_ref().err());
             let waits = match checked {
                 Ok(waits) => {
-                    last_obstacle.clear();
+                    last_error.clear();
                     waits
                 }
                 Err(failed) => {
                     // An obstacle that lasts is reported once.
-                    if failed.message != last_obstacle {
-                        self.caller.console.print(&failed.message);
-                        last_obstacle = failed.message;
+                    if failed.message != last_error {
+                        self.context.console.print(&failed.message);
+                        last_error = failed.message;
                     }
                     false
                 }
@@ -146,63 +150,65 @@ impl<'a> Follower<'a> {
                 tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 continue;
             }
-            let pause = self.source.pause();
+            let pause = self.source.min_interval();
             tokio::time::sleep(pause).await;
             tokio::select! {
-                () = tokio::time::sleep(every.saturating_sub(pause)) => {}
+                () = tokio::time::sleep(interval.saturating_sub(pause)) => {}
                 () = trigger.notified() => {}
             }
         }
     }
 
     /// Records the state after a check. Errors are ignored, as the journal has the same facts.
-    fn record(&self, failed: Option<&Failed>) {
+    fn record(&self, failed: Option<&CommandError>) {
         let (frozen, failure) = match failed {
-            Some(Failed { message, exit: Exit::Frozen }) => (Some(message), None),
+            Some(CommandError { message, exit: Exit::Frozen }) => (Some(message), None),
             other => (None, other.map(|failed| failed.message.clone())),
         };
-        let refusal = self.decisions.rejection_reason();
+        let rejection = self.decisions.rejection_reason();
         let state = FollowerState {
             group: self.group.clone(),
             source: self.source.to_string(),
-            waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
-            obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
-            is_held_up: self.waits_since.is_some_and(|since| since.elapsed() >= HELD_UP_AFTER),
+            waits: frozen.or(self.wait_reason.as_ref()).map(|it| first_line(it).to_owned()),
+            obstacle: failure.or(rejection).map(|it| first_line(&it).to_owned()),
+            is_held_up: self
+                .waiting_since
+                .is_some_and(|since| since.elapsed() >= HELD_UP_THRESHOLD),
             arguments: self.arguments.clone(),
         };
-        let _ = follower_state::store(&self.caller.data_dir, &state);
+        let _ = follower_state::store(&self.context.data_dir, &state);
     }
 
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
     /// has news.
-    async fn check(&mut self) -> Result<bool, Failed> {
-        let mut facts = FollowFacts::new(self.past().await?);
-        let waits_since = self.waits_since.take();
+    async fn check(&mut self) -> Result<bool, CommandError> {
+        let mut facts = FollowFacts::new(self.past_rollouts().await?);
+        let waiting_since = self.waiting_since.take();
         loop {
             match self.decisions.next(clock::now(), &facts) {
                 FollowStep::AwaitRollout { reason } => {
-                    self.waits_for = reason;
+                    self.wait_reason = reason;
                     return Ok(true);
                 }
                 FollowStep::Conclude(result) => {
                     self.record(None); // the next steps can take minutes, and the old reason to wait is gone
                     if let Some(result) = result {
-                        self.tell(&result);
+                        self.report(&result);
                     }
                 }
                 FollowStep::ReadSource => match self.latest().await? {
-                    Latest::Ready(target) => facts.latest = Some(target),
-                    Latest::Incomplete(why) => return Err(Failed::error(why)),
+                    LatestTarget::Ready(target) => facts.latest = Some(target),
+                    LatestTarget::Incomplete(reason) => return Err(CommandError::error(reason)),
                 },
                 FollowStep::ReadPredecessor(first) => {
-                    facts.past_of_predecessor = Some(self.past_of(&first).await?)
+                    facts.past_of_predecessor = Some(self.past_rollouts_of(&first).await?)
                 }
-                FollowStep::Report(result) => self.tell(&result),
+                FollowStep::Report(result) => self.report(&result),
                 FollowStep::Wait { reason } => {
-                    self.waits_since =
-                        reason.as_ref().map(|_| waits_since.unwrap_or_else(Instant::now));
+                    self.waiting_since =
+                        reason.as_ref().map(|_| waiting_since.unwrap_or_else(Instant::now));
                     let withheld = || facts.latest.as_ref()?.skip_reason(self.group, &facts.past);
-                    self.waits_for = reason.or_else(withheld);
+                    self.wait_reason = reason.or_else(withheld);
                     return Ok(false);
                 }
                 FollowStep::Deploy(target) => return self.deploy(&target, &facts).await,
@@ -211,62 +217,75 @@ impl<'a> Follower<'a> {
     }
 
     /// Finds a wrong address or a missing right. Returns why the latest release cannot be deployed yet, if that is so.
-    pub(super) async fn try_out(&self) -> Result<Option<String>, Failed> {
+    pub(super) async fn validate(&self) -> Result<Option<String>, CommandError> {
         let latest = self.latest().await?;
-        let past = self.past().await?;
-        self.past_of(self.after.unwrap_or(self.group)).await?;
+        let past = self.past_rollouts().await?;
+        self.past_rollouts_of(self.after.unwrap_or(self.group)).await?;
         Ok(match latest {
-            Latest::Ready(target) => target.skip_reason(self.group, &past),
-            Latest::Incomplete(why) => Some(why),
+            LatestTarget::Ready(target) => target.skip_reason(self.group, &past),
+            LatestTarget::Incomplete(reason) => Some(reason),
         })
     }
 
     /// Returns the latest push or release.
-    async fn latest(&self) -> Result<Latest, Failed> {
+    async fn latest(&self) -> Result<LatestTarget, CommandError> {
         let (source, last) = (self.source.clone(), self.decisions.latest().cloned());
-        tokio::task::spawn_blocking(move || source.latest(last)).await.map_err(Failed::error)?
+        tokio::task::spawn_blocking(move || source.latest(last))
+            .await
+            .map_err(CommandError::error)?
     }
 
-    async fn past(&self) -> Result<Vec<RolloutSummary>, Failed> {
-        self.past_of(self.group).await
+    async fn past_rollouts(&self) -> Result<Vec<RolloutSummary>, CommandError> {
+        self.past_rollouts_of(self.group).await
     }
 
-    async fn past_of(&self, group: &GroupName) -> Result<Vec<RolloutSummary>, Failed> {
-        self.caller.client.past_rollouts(group).await?.into_iter().map(fact_of).collect()
+    async fn past_rollouts_of(
+        &self,
+        group: &GroupName,
+    ) -> Result<Vec<RolloutSummary>, CommandError> {
+        self.context.client.past_rollouts(group).await?.into_iter().map(summary_from_view).collect()
     }
 
     /// Starts the rollout of a target. Returns whether it is under way.
-    async fn deploy(&mut self, target: &FollowTarget, facts: &FollowFacts) -> Result<bool, Failed> {
+    async fn deploy(
+        &mut self,
+        target: &FollowTarget,
+        facts: &FollowFacts,
+    ) -> Result<bool, CommandError> {
         // The first check after a freeze window deploys whatever is the latest by then.
-        plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
+        plan::check_freeze(&plan::fetch(&self.context.client, self.group, None).await?)?;
         // A build that has failed stays a problem while it is tried again.
-        let refusal = self.decisions.rejection_reason().map(Failed::refused);
+        let rejection = self.decisions.rejection_reason().map(CommandError::refused);
         let attempt = self.decisions.begin_attempt(target.clone(), facts);
-        self.caller.console.print(&format!("new {target}"));
+        self.context.console.print(&format!("new {target}"));
         let supply = attempt.choose_release(&self.releases().await?);
         if let ReleaseChoice::New(_) = supply {
-            self.waits_for = Some(format!("{target} is being fetched and built"));
+            self.wait_reason = Some(format!("{target} is being fetched and built"));
         }
-        self.record(refusal.as_ref());
+        self.record(rejection.as_ref());
         let started = Instant::now();
-        let begun = self.begin(&attempt, supply.clone()).await;
-        self.waits_for = None;
-        let outcome = match begun {
+        let start_result = self.start_rollout(&attempt, supply.clone()).await;
+        self.wait_reason = None;
+        let outcome = match start_result {
             Ok(_) => {
                 if let Some(reporter) = &self.reporter {
-                    reporter.report(target.commit(), State::Pending, "the rollout is under way");
+                    reporter.report(
+                        target.commit(),
+                        GithubStatus::Pending,
+                        "the rollout is under way",
+                    );
                 }
                 AttemptOutcome::UnderWay
             }
             Err(_) if self.is_overtaken(&attempt, &supply).await? => AttemptOutcome::UnderWay,
-            Err(Failed { message, exit: Exit::Refused }) => {
+            Err(CommandError { message, exit: Exit::Refused }) => {
                 AttemptOutcome::Refused { reason: message, took: started.elapsed() }
             }
             Err(failed) => return Err(failed),
         };
         let is_under_way = outcome == AttemptOutcome::UnderWay;
         if let Some(result) = self.decisions.end_attempt(clock::now(), attempt, outcome) {
-            self.tell(&result);
+            self.report(&result);
         }
         Ok(is_under_way)
     }
@@ -275,23 +294,29 @@ impl<'a> Follower<'a> {
         &self,
         attempt: &Attempt,
         supply: &ReleaseChoice,
-    ) -> Result<bool, Failed> {
-        let last_rollout = FollowFacts::new(self.past().await?).last_rollout();
+    ) -> Result<bool, CommandError> {
+        let last_rollout = FollowFacts::new(self.past_rollouts().await?).last_rollout();
         Ok(attempt.is_overtaken(supply, last_rollout, &self.releases().await?))
     }
 
     /// Makes the release if necessary, and starts its rollout.
-    async fn begin(&self, attempt: &Attempt, supply: ReleaseChoice) -> Result<Accepted, Failed> {
+    async fn start_rollout(
+        &self,
+        attempt: &Attempt,
+        supply: ReleaseChoice,
+    ) -> Result<Accepted, CommandError> {
         let after = Some(attempt.after());
         let (what, input, version, direction) = match supply {
             ReleaseChoice::Known(id, direction) => {
                 (id.to_string(), Input::Release(id.to_string()), None, direction)
             }
             ReleaseChoice::New(version) => {
-                let repository = self.source.repository().at(attempt.target().reference());
-                let (what, place) = (repository.to_string(), Place::Repository(repository));
-                let files = Files {
-                    place,
+                let repository =
+                    self.source.repository().with_reference(attempt.target().reference());
+                let (what, place) =
+                    (repository.to_string(), SourceLocation::Repository(repository));
+                let files = FileInput {
+                    location: place,
                     asset: self.source.asset(),
                     image: Default::default(),
                     builds: false,
@@ -299,57 +324,65 @@ impl<'a> Follower<'a> {
                 (what, Input::Files(files), version, RolloutDirection::Once)
             }
         };
-        let request =
-            Request { after, version, direction, ..Request::of(what, self.group.clone()) };
-        crate::begin(self.caller, &input, &request).await
+        let request = DeployOptions {
+            after,
+            version,
+            direction,
+            ..DeployOptions::new(what, self.group.clone())
+        };
+        crate::deploy(self.context, &input, &request).await
     }
 
     /// Returns the registered releases of the group's service.
-    async fn releases(&self) -> Result<Vec<KnownRelease>, Failed> {
-        let status = self.caller.client.status().await?;
+    async fn releases(&self) -> Result<Vec<KnownRelease>, CommandError> {
+        let status = self.context.client.status().await?;
         let service_of = |name: &GroupName| status.group(name)?.service.clone();
         // Before its first deployment, a group has no service. Without an asset of its own, it gets that of the first group.
         let first = self.after.filter(|_| self.source.asset().asset.is_none());
         let Some(service) = service_of(self.group).or_else(|| service_of(first?)) else {
             return Ok(Vec::new());
         };
-        let builds = self.caller.client.builds(&self.group).await?.releases;
-        let builds = builds.iter().filter(|it| it.is_revoked || !it.other_values.is_empty());
+        let builds = self.context.client.builds(&self.group).await?.releases;
+        let builds =
+            builds.iter().filter(|build| build.is_revoked || !build.other_values.is_empty());
         // An asset was built elsewhere.
         let other = Vec::from_iter(
             builds.filter(|_| self.source.asset().asset.is_none()).map(|it| it.id.to_string()),
         );
-        let known = |it: ReleaseView| {
+        let known = |release: ReleaseView| {
             Ok(KnownRelease {
-                has_different_variables: other.contains(&it.id),
-                id: it.id.parse().map_err(Failed::error)?,
-                version: it.version,
-                commit: it.origin.filter(|origin| !origin.is_modified).map(|origin| origin.commit),
-                sequence: Sequence(it.sequence),
+                has_different_variables: other.contains(&release.id),
+                id: release.id.parse().map_err(CommandError::error)?,
+                version: release.version,
+                commit: release
+                    .origin
+                    .filter(|origin| !origin.is_modified)
+                    .map(|origin| origin.commit),
+                sequence: Sequence(release.sequence),
             })
         };
-        let releases = self.caller.client.releases().await?.into_iter();
+        let releases = self.context.client.releases().await?.into_iter();
         releases.filter(|it| it.registered && it.service == service).map(known).collect()
     }
 
     /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
-    fn tell(
+    fn report(
         &self,
         follow::TargetReport { target, verdict, description: why }: &follow::TargetReport,
     ) {
         let state = match verdict {
-            DeploymentStatus::Success => State::Success,
-            DeploymentStatus::Failure => State::Failure,
-            DeploymentStatus::Error => State::Error,
+            DeploymentStatus::Success => GithubStatus::Success,
+            DeploymentStatus::Failure => GithubStatus::Failure,
+            DeploymentStatus::Error => GithubStatus::Error,
         };
-        self.caller.console.print(&format!("{target}: {state}: {why}"));
+        self.context.console.print(&format!("{target}: {state}: {why}"));
         if let Some(reporter) = &self.reporter {
             reporter.report(target.commit(), state, why);
         }
     }
 }
 
-fn fact_of(view: view::PastRollout) -> Result<RolloutSummary, Failed> {
+fn summary_from_view(view: view::PastRolloutView) -> Result<RolloutSummary, CommandError> {
     let phase = match (view.over, view.phase) {
         _ if view.awaits_correction => PastPhase::Failed,
         (false, Some(RolloutState::Paused)) => PastPhase::Paused { back: view.back },
@@ -358,7 +391,7 @@ fn fact_of(view: view::PastRollout) -> Result<RolloutSummary, Failed> {
         (true, Some(RolloutState::RolledBack)) => PastPhase::RolledBack,
         (true, _) => PastPhase::Aborted,
     };
-    let id = view.id.parse().map_err(Failed::error)?;
+    let id = view.id.parse().map_err(CommandError::error)?;
     Ok(RolloutSummary {
         id,
         version: view.version,

@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use baton_api::caller::Console;
-use baton_source::github::{Github, GithubError};
+use baton_api::context::Console;
+use baton_source::github::{GithubClient, GithubError};
 
 /// Maximum length of a description, in characters. Counted in bytes here, of which there are no fewer.
 const DESCRIPTION_MAX: usize = 140;
 
 /// Time for which a report is repeated while GitHub refuses it for a while. A rate limit lasts up to an hour.
-const REPEATED_FOR: Duration = Duration::from_secs(2 * 3600);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 /// Shortest pause between two rounds of attempts.
-const REPEAT_EVERY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Result of a deployment, as GitHub names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum GithubStatus {
     /// The rollout is under way.
     Pending,
     /// Every server runs the commit.
@@ -36,67 +36,68 @@ pub enum State {
     Error,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for GithubStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
 }
 
 /// Reports that wait for their turn. Further ones are dropped.
-const WAITING_MAX: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// Reports about the deployments to a group. They are sent in order, so that one that is repeated never replaces a later one. No
 /// deployment waits for them.
-pub struct Reporter {
-    waiting: mpsc::Sender<Report>,
+pub struct GithubReporter {
+    queue: mpsc::Sender<CommitReport>,
     console: Arc<dyn Console>,
 }
 
 /// State of a commit.
-struct Report {
+struct CommitReport {
     commit: String,
-    state: State,
-    why: String,
+    state: GithubStatus,
+    description: String,
 }
 
 /// Task that sends the reports.
-struct Sender {
-    github: Github,
+struct ReportSender {
+    github: GithubClient,
     group: GroupName,
     console: Arc<dyn Console>,
 }
 
 #[derive(Deserialize)]
-struct Created {
+struct CreatedDeployment {
     id: u64,
 }
 
-impl Reporter {
-    pub fn new(github: Github, group: &GroupName, console: Arc<dyn Console>) -> Self {
-        let (waiting, reports) = mpsc::channel(WAITING_MAX);
-        let sender = Sender { github, group: group.clone(), console: Arc::clone(&console) };
+impl GithubReporter {
+    pub fn new(github: GithubClient, group: &GroupName, console: Arc<dyn Console>) -> Self {
+        let (waiting, reports) = mpsc::channel(QUEUE_CAPACITY);
+        let sender = ReportSender { github, group: group.clone(), console: Arc::clone(&console) };
         tokio::spawn(sender.run(reports));
-        Self { waiting, console }
+        Self { queue: waiting, console }
     }
 
     /// Reports that a deployment has begun, or its result.
-    pub fn report(&self, commit: &str, state: State, why: &str) {
-        let report = Report { commit: commit.to_owned(), state, why: why.to_owned() };
-        if self.waiting.try_send(report).is_err() {
+    pub fn report(&self, commit: &str, state: GithubStatus, description: &str) {
+        let report =
+            CommitReport { commit: commit.to_owned(), state, description: description.to_owned() };
+        if self.queue.try_send(report).is_err() {
             self.console.print(&format!(
-                "GitHub was not told about {commit}: {WAITING_MAX} earlier reports still wait"
+                "GitHub was not told about {commit}: {QUEUE_CAPACITY} earlier reports still wait"
             ));
         }
     }
 }
 
-impl Sender {
-    async fn run(self, mut reports: mpsc::Receiver<Report>) {
+impl ReportSender {
+    async fn run(self, mut reports: mpsc::Receiver<CommitReport>) {
         // Commit of the deployment under way, and the id that GitHub has given to it.
         let mut open = None;
-        while let Some(Report { commit, state, why }) = reports.recv().await {
+        while let Some(CommitReport { commit, state, description: why }) = reports.recv().await {
             self.set_status(&commit, state, &why).await;
-            if state == State::Pending {
+            if state == GithubStatus::Pending {
                 open = self.create_deployment(&commit).await.map(|id| (commit, id));
             } else if let Some((_, id)) = open.take_if(|(begun, _)| *begun == commit) {
                 let body = json!({ "state": state, "description": shortened(&why) });
@@ -113,31 +114,33 @@ impl Sender {
             "required_contexts": [],
         });
         let created = self.send("deployments", body).await?;
-        serde_json::from_str::<Created>(&created).ok().map(|created| created.id)
+        serde_json::from_str::<CreatedDeployment>(&created).ok().map(|created| created.id)
     }
 
-    async fn set_status(&self, commit: &str, state: State, why: &str) {
+    async fn set_status(&self, commit: &str, state: GithubStatus, description: &str) {
         let context = format!("baton/{}", self.group);
-        let body = json!({ "state": state, "context": context, "description": shortened(why) });
+        let body =
+            json!({ "state": state, "context": context, "description": shortened(description) });
         self.send(&format!("statuses/{commit}"), body).await;
     }
 
     /// Sends a request, and returns the answer. A failure is printed, and does not stop the deployment.
     async fn send(&self, path: &str, body: Value) -> Option<String> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let (github, to, body) = (self.github.clone(), path.to_owned(), body.clone());
             let sent = tokio::task::spawn_blocking(move || github.post(&to, &body)).await;
-            let why = match sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string())))
-            {
-                Ok(answer) => return Some(answer),
-                Err(why) => why,
-            };
-            self.console.print(&format!("GitHub was not told: {path}: {why}"));
+            let error =
+                match sent.unwrap_or_else(|error| Err(GithubError::Failed(error.to_string()))) {
+                    Ok(response) => return Some(response),
+                    Err(error) => error,
+                };
+            self.console.print(&format!("GitHub was not told: {path}: {error}"));
             // A token that has expired during the rollout would leave its commit pending.
-            let may_pass = matches!(why, GithubError::WrongToken(_)).then_some(Duration::ZERO);
-            let wait = why.passes_after().or(may_pass)?.max(REPEAT_EVERY);
-            if wait > REPEATED_FOR.saturating_sub(begun.elapsed()) {
+            let token_retry =
+                matches!(error, GithubError::InvalidToken(_)).then_some(Duration::ZERO);
+            let wait = error.retry_delay().or(token_retry)?.max(RETRY_INTERVAL_MIN);
+            if wait > RETRY_TIMEOUT.saturating_sub(started.elapsed()) {
                 return None;
             }
             tokio::time::sleep(wait).await;

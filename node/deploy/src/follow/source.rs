@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use baton_rollout::follow::{CHECK_INTERVAL_MIN, FollowTarget};
 
-use baton_api::exit::Failed;
-use baton_source::asset::AssetChoice;
+use baton_api::exit::CommandError;
+use baton_source::asset::AssetOptions;
 use baton_source::git::{Repository, version_of};
-use baton_source::github::Github;
+use baton_source::github::GithubClient;
 
 /// Shortest time between two questions to GitHub's API without a token. GitHub answers 60 an hour for each address. This leaves room
 /// for the download, and for a second server behind the same address.
-const ANONYMOUS_PAUSE: Duration = Duration::from_secs(180);
+const ANONYMOUS_POLL_INTERVAL: Duration = Duration::from_secs(180);
 
 /// Source of which everything new is deployed.
 #[derive(Clone)]
-pub enum Source {
+pub enum FollowedSource {
     /// Pushes to a branch.
     Branch(Repository),
     /// Published releases on GitHub.
@@ -24,25 +24,25 @@ pub enum Source {
         /// Repository of the releases.
         repository: Repository,
         /// Client for its API.
-        github: Github,
+        github: GithubClient,
         /// Asset to deploy, instead of the files of the tag.
-        asset: AssetChoice,
+        asset: AssetOptions,
     },
 }
 
 /// Latest state of a source.
-pub enum Latest {
+pub enum LatestTarget {
     /// Push or release that can be deployed.
     Ready(FollowTarget),
     /// Release without its asset, in words: workflows publish a release first, and upload the asset afterwards.
     Incomplete(String),
 }
 
-impl Source {
+impl FollowedSource {
     /// Returns the source that follows the releases of a repository.
-    pub fn releases(repository: Repository, asset: AssetChoice) -> Result<Self, Failed> {
+    pub fn releases(repository: Repository, asset: AssetOptions) -> Result<Self, CommandError> {
         if let Some(reference) = repository.reference() {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "releases belong to the whole repository: leave out {reference}, or leave out --releases to follow a branch"
             )));
         }
@@ -51,9 +51,9 @@ impl Source {
     }
 
     /// Returns the shortest time between two checks.
-    pub fn pause(&self) -> Duration {
+    pub fn min_interval(&self) -> Duration {
         match self {
-            Self::Releases { github, .. } if !github.has_token() => ANONYMOUS_PAUSE,
+            Self::Releases { github, .. } if !github.has_token() => ANONYMOUS_POLL_INTERVAL,
             Self::Releases { .. } | Self::Branch(_) => CHECK_INTERVAL_MIN,
         }
     }
@@ -66,39 +66,42 @@ impl Source {
     }
 
     /// Returns the asset to deploy.
-    pub fn asset(&self) -> AssetChoice {
+    pub fn asset(&self) -> AssetOptions {
         match self {
-            Self::Branch(_) => AssetChoice::default(),
+            Self::Branch(_) => AssetOptions::default(),
             Self::Releases { asset, .. } => asset.clone(),
         }
     }
 
     /// Asks for the latest push or release. `last` is the previous answer: GitHub is not asked again for the commit of the same release.
-    pub fn latest(&self, last: Option<FollowTarget>) -> Result<Latest, Failed> {
+    pub fn latest(&self, last: Option<FollowTarget>) -> Result<LatestTarget, CommandError> {
         let (github, asset) = match self {
             Self::Branch(repository) => {
-                return Ok(Latest::Ready(FollowTarget::Push { commit: repository.head()? }));
+                return Ok(LatestTarget::Ready(FollowTarget::Push { commit: repository.head()? }));
             }
             Self::Releases { github, asset, .. } => (github, asset),
         };
         let release = github.release(None)?;
-        if let Some(name) = asset.asset.as_ref().filter(|name| !release.has(name))
+        if let Some(name) = asset.asset.as_ref().filter(|name| !release.has_asset(name))
             && let Err(missing) = release.asset(name)
         {
-            return Ok(Latest::Incomplete(format!("{}. baton waits for it", missing.message)));
+            return Ok(LatestTarget::Incomplete(format!(
+                "{}. baton waits for it",
+                missing.message
+            )));
         }
         let tag = release.tag;
-        let is_same = |it: &FollowTarget| matches!(it, FollowTarget::Release { tag: last, .. } if *last == tag);
+        let is_same = |target: &FollowTarget| matches!(target, FollowTarget::Release { tag: last, .. } if *last == tag);
         if let Some(last) = last.filter(is_same) {
-            return Ok(Latest::Ready(last));
+            return Ok(LatestTarget::Ready(last));
         }
         let origin = github.commit_of(&tag, self.repository().address())?;
         let version = version_of(Some(&tag), &origin)?;
-        Ok(Latest::Ready(FollowTarget::Release { tag, version, commit: origin.commit }))
+        Ok(LatestTarget::Ready(FollowTarget::Release { tag, version, commit: origin.commit }))
     }
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for FollowedSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Branch(repository) => write!(f, "{repository}"),

@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use baton_base::id::GroupName;
 
-use super::Settings;
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
+use super::FollowSettings;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
 use baton_api::health::follower_unit as name;
-use baton_api::systemctl::{quoted, systemctl};
-use baton_files::access::Access;
-use baton_host::daemon::{BY_HAND, is_installed};
+use baton_api::systemctl::{quote_argument, systemctl};
+use baton_files::access::FileAccess;
+use baton_host::daemon::{MANUAL_START_HINT, is_installed};
 use baton_host::follower_state;
-use baton_service::systemd::UNITS;
+use baton_service::systemd::UNIT_DIR;
 use baton_source::git::Repository;
 
 /// Time after which a unit that cannot start has failed.
-const STARTED_WITHIN: Duration = Duration::from_secs(1);
+const STARTUP_DELAY: Duration = Duration::from_secs(1);
 
 /// Time that the unit gets for its first look at the source, which git may take all of.
-const CHECKED_WITHIN: Duration = Duration::from_secs(40);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Variables of a person's shell with which a source may be readable that the unit cannot read.
-const OF_THE_SHELL: [&str; 9] = [
+const SHELL_VARIABLES: [&str; 9] = [
     "SSH_AUTH_SOCK",
     "GIT_SSH_COMMAND",
     "GIT_ASKPASS",
@@ -36,51 +36,51 @@ const OF_THE_SHELL: [&str; 9] = [
 ];
 
 fn path(group: &GroupName) -> PathBuf {
-    Path::new(UNITS).join(name(group))
+    Path::new(UNIT_DIR).join(name(group))
 }
 
 /// Writes and starts the unit, in place of an earlier one for the same group.
 pub async fn install(
-    caller: &Caller,
-    settings: &Settings,
+    context: &ClientContext,
+    settings: &FollowSettings,
     repository: &Repository,
-) -> Result<String, Failed> {
-    let Settings { source, group, .. } = settings;
+) -> Result<String, CommandError> {
+    let FollowSettings { source, group, .. } = settings;
     if repository.has_password() {
-        return Err(Failed::refused(
+        return Err(CommandError::refused(
             "every user of this server could read the password in the address: store it in /root/.netrc, or use ssh and a key",
         ));
     }
-    if !is_installed(caller) {
-        return Err(Failed::refused(format!(
+    if !is_installed(context) {
+        return Err(CommandError::refused(format!(
             "only an installed baton can follow {source} in the background: baton install. Without systemd, run this command with --foreground, beside \
-             {BY_HAND}"
+             {MANUAL_START_HINT}"
         )));
     }
     let file = path(group);
     let before = std::fs::read(&file).ok();
-    let written = baton_host::older_systemd::fitted(&text(settings))
-        .and_then(|it| Access::Public.write(&file, &*it));
-    written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
+    let written = baton_host::systemd_compat::adapt_unit(&unit_text(settings))
+        .and_then(|it| FileAccess::Public.write(&file, &*it));
+    written.map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
     // A restart would break off the build that the same command has begun.
     if before == std::fs::read(&file).ok()
-        && crate::build::is_under_way(group)
+        && crate::build::is_in_progress(group)
         && systemctl(&["is-active", &unit]).is_ok()
     {
         return Ok(unit);
     }
-    let _ = follower_state::remove(&caller.data_dir, group); // that of an earlier unit, if any
+    let _ = follower_state::remove(&context.data_dir, group); // that of an earlier unit, if any
     let started = systemctl(&["daemon-reload"])
         .and_then(|()| systemctl(&["enable", &unit]))
         .and_then(|()| systemctl(&["restart", &unit]));
-    tokio::time::sleep(STARTED_WITHIN).await;
+    tokio::time::sleep(STARTUP_DELAY).await;
     let started = started.and_then(|()| systemctl(&["is-active", &unit]));
-    started.map_err(|why| {
-        Failed::error(format!("{unit} does not run: {why} (journalctl -u {unit} -n 20)"))
+    started.map_err(|reason| {
+        CommandError::error(format!("{unit} does not run: {reason} (journalctl -u {unit} -n 20)"))
     })?;
-    if let Some(other) = unordered_group(caller, settings).await? {
-        caller.tell(|| {
+    if let Some(other) = unordered_group(context, settings).await? {
+        context.print_progress(|| {
             format!(
                 "warning: {other} follows the same source, so both groups run its tasks at once. To take turns, repeat this command with --after {other}"
             )
@@ -90,36 +90,37 @@ pub async fn install(
 }
 
 /// Warns if the unit cannot read the source that this command could read, with the variables of its shell.
-pub async fn check_without_shell(caller: &Caller, group: &GroupName) {
-    let lost = Vec::from_iter(OF_THE_SHELL.into_iter().filter(|it| std::env::var_os(it).is_some()));
+pub async fn check_without_shell(context: &ClientContext, group: &GroupName) {
+    let lost =
+        Vec::from_iter(SHELL_VARIABLES.into_iter().filter(|it| std::env::var_os(it).is_some()));
     if lost.is_empty() {
         return;
     }
     let first_check = async {
         loop {
-            match follower_state::load(&caller.data_dir, std::slice::from_ref(group)).pop() {
+            match follower_state::load(&context.data_dir, std::slice::from_ref(group)).pop() {
                 Some(state) => break state.obstacle,
                 None => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
     };
-    if let Ok(Some(why)) = tokio::time::timeout(CHECKED_WITHIN, first_check).await {
+    if let Ok(Some(reason)) = tokio::time::timeout(FIRST_CHECK_TIMEOUT, first_check).await {
         let (unit, lost) = (name(group), lost.join(", "));
-        caller.console.warn(&format!(
-            "warning: {unit} cannot deploy yet: {why}\nIt runs as root, without {lost} of your shell. Give root a key of its own, or set variables: systemctl edit {unit}"
+        context.console.warn(&format!(
+            "warning: {unit} cannot deploy yet: {reason}\nIt runs as root, without {lost} of your shell. Give root a key of its own, or set variables: systemctl edit {unit}"
         ));
     }
 }
 
 /// Returns another group that gets the same source from this server, if neither waits for the other.
 async fn unordered_group(
-    caller: &Caller,
-    settings: &Settings,
-) -> Result<Option<GroupName>, Failed> {
-    let status = caller.client.status().await?;
+    context: &ClientContext,
+    settings: &FollowSettings,
+) -> Result<Option<GroupName>, CommandError> {
+    let status = context.client.status().await?;
     let is_unordered = |group: &GroupName| {
         std::fs::read_to_string(path(group)).is_ok_and(|unit| {
-            unit.contains(&quoted(&settings.source)) && !unit.contains("--after=")
+            unit.contains(&quote_argument(&settings.source)) && !unit.contains("--after=")
         })
     };
     let mut groups = status.groups.iter().filter_map(|group| group.name.parse().ok());
@@ -128,32 +129,33 @@ async fn unordered_group(
 }
 
 /// Stops and removes the unit.
-pub fn uninstall(group: &GroupName) -> Result<(), Failed> {
+pub fn uninstall(group: &GroupName) -> Result<(), CommandError> {
     if !path(group).exists() {
-        return Err(Failed::refused(format!("this server follows nothing for {group}")));
+        return Err(CommandError::refused(format!("this server follows nothing for {group}")));
     }
-    remove(group, Stop::Now)
+    remove(group, StopMode::Now)
 }
 
 /// Time at which a unit that is removed has stopped.
 #[derive(Clone, Copy)]
-pub(super) enum Stop {
+pub(super) enum StopMode {
     Now,
     /// The unit's own process cannot wait for its end.
     Later,
 }
 
 /// Removes the unit. The follower and `group remove` may both do so at once.
-pub(super) fn remove(group: &GroupName, stop: Stop) -> Result<(), Failed> {
+pub(super) fn remove(group: &GroupName, stop: StopMode) -> Result<(), CommandError> {
     let (file, unit) = (path(group), name(group));
     let disabled = match stop {
-        Stop::Now => systemctl(&["disable", "--now", &unit]),
-        Stop::Later => systemctl(&["disable", &unit]),
+        StopMode::Now => systemctl(&["disable", "--now", &unit]),
+        StopMode::Later => systemctl(&["disable", &unit]),
     };
-    disabled.or_else(|why| if file.exists() { Err(Failed::error(why)) } else { Ok(()) })?;
+    disabled
+        .or_else(|reason| if file.exists() { Err(CommandError::error(reason)) } else { Ok(()) })?;
     baton_files::remove::tree(&file)
-        .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
-    systemctl(&["daemon-reload"]).map_err(Failed::error)?;
+        .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
+    systemctl(&["daemon-reload"]).map_err(CommandError::error)?;
     // This fails if the unit has stopped already.
     let _ = systemctl(&["stop", "--no-block", &unit]);
     Ok(())
@@ -165,9 +167,19 @@ pub(super) fn is_this_process(group: &GroupName) -> bool {
     groups.lines().any(|line| line.ends_with(&format!("/{}", name(group))))
 }
 
-fn text(settings: &Settings) -> String {
-    let Settings { source, group, releases, asset, every, webhook, token_file, api, .. } = settings;
-    let mut words = vec![
+fn unit_text(settings: &FollowSettings) -> String {
+    let FollowSettings {
+        source,
+        group,
+        releases,
+        asset,
+        interval: every,
+        webhook,
+        token_file,
+        api,
+        ..
+    } = settings;
+    let mut args = vec![
         "follow".to_owned(),
         source.clone(),
         format!("--group={group}"),
@@ -175,12 +187,12 @@ fn text(settings: &Settings) -> String {
         format!("--api={api}"),
         "--foreground".to_owned(),
     ];
-    words.extend(settings.after.as_ref().map(|first| format!("--after={first}")));
-    words.extend(releases.then(|| "--releases".to_owned()));
-    words.extend(asset.as_ref().map(|name| format!("--asset={name}")));
-    words.extend(webhook.map(|address| format!("--webhook={address}")));
-    words.extend(token_file.as_ref().map(|path| format!("--token-file={}", path.display())));
-    let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
+    args.extend(settings.after.as_ref().map(|first| format!("--after={first}")));
+    args.extend(releases.then(|| "--releases".to_owned()));
+    args.extend(asset.as_ref().map(|name| format!("--asset={name}")));
+    args.extend(webhook.map(|address| format!("--webhook={address}")));
+    args.extend(token_file.as_ref().map(|path| format!("--token-file={}", path.display())));
+    let args: Vec<_> = args.iter().map(|word| quote_argument(word)).collect();
     format!(
         "# Written by `baton follow`. To remove it: baton follow remove -g {group}\n\
          [Unit]\n\
@@ -200,6 +212,6 @@ fn text(settings: &Settings) -> String {
          \n\
          [Install]\n\
          WantedBy=multi-user.target\n",
-        words.join(" ")
+        args.join(" ")
     )
 }

@@ -15,43 +15,43 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 
 /// Number of webhooks that are answered at the same time. Others wait for their turn.
 const CONNECTIONS_MAX: usize = 32;
 
 /// Time for the whole connection of a webhook.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Binds the address, and triggers a check for each webhook while the returned future is polled.
 pub async fn listen(
     address: SocketAddr,
     trigger: Arc<Notify>,
-) -> Result<impl Future<Output = ()> + use<>, Failed> {
+) -> Result<impl Future<Output = ()> + use<>, CommandError> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| {
-        Failed::error(format!("cannot listen for webhooks on {address}: {error}"))
+        CommandError::error(format!("cannot listen for webhooks on {address}: {error}"))
     })?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     Ok(async move {
         loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let trigger = Arc::clone(&trigger);
                     tokio::spawn(async move {
-                        let _ = timeout(ANSWERED_WITHIN, answer(stream, &trigger)).await;
-                        drop(place);
+                        let _ = timeout(CONNECTION_TIMEOUT, respond(stream, &trigger)).await;
+                        drop(permit);
                     });
                 }
                 // For example, too many files are open.
-                Err(_) => tokio::time::sleep(ANSWERED_WITHIN).await,
+                Err(_) => tokio::time::sleep(CONNECTION_TIMEOUT).await,
             }
         }
     })
 }
 
-async fn answer(stream: TcpStream, trigger: &Notify) {
+async fn respond(stream: TcpStream, trigger: &Notify) {
     let accepted = service_fn(async |_: Request<Incoming>| {
         trigger.notify_one();
         let mut response = Response::new(Full::new(Bytes::from_static(b"checking for news\n")));

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use baton_api::build_job::{
-    BuildMessage, BuilderView, JobId, JobState, OFFERED_MAX, Step, Submission, Submitted,
+    BuildJobRequest, BuildMessage, BuildSubmission, BuilderView, JobId, JobState,
+    OFFERED_CHUNKS_MAX, SubmitResponse,
 };
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
 use baton_api::request::Accepted;
-use baton_api::view::{ReleaseTraits, bytes};
+use baton_api::view::{ReleaseTraits, format_bytes};
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, Version};
@@ -19,53 +20,53 @@ use baton_mesh::trust::credential::Signer;
 use baton_release::build::build_number;
 use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::build_request::SignedBuildRequest;
-use baton_source::Source;
+use baton_source::ReleaseSource;
 use baton_source::definition::spec_of;
 use baton_source::upload::Upload;
 use serde::de::DeserializeOwned;
 
-use super::Output;
-use crate::orders::Chosen;
-use crate::{Request, roll_out};
+use super::JobOutputPrinter;
+use crate::commands::SelectedRelease;
+use crate::{DeployOptions, roll_out};
 
 /// Size at which the chunks of a call are sent. The last one may double it.
-const PUT_BYTES: u64 = 256 * 1024;
+const BATCH_BYTES: u64 = 256 * 1024;
 
 /// Pause between two looks at the job.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time for which a call is repeated, as while a daemon restarts, and the pause between two attempts.
-const RETRY_FOR: Duration = Duration::from_secs(60);
-const RETRY_EVERY: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time that Ctrl-C waits for the server.
-const CANCELS_WITHIN: Duration = Duration::from_secs(5);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lets the `builder` make a release of the sources, and starts its rollout. `stop` ends the job.
 pub(super) async fn deploy(
-    caller: &Caller,
+    context: &ClientContext,
     (signer, builder): (&Signer, &BuilderView),
-    request: &Request,
-    source: Source,
-    stop: impl Future<Output = Failed>,
-) -> Result<Accepted, Failed> {
-    let (link, mut job) = (Link { caller, signer, builder, request }, None);
+    request: &DeployOptions,
+    source: ReleaseSource,
+    stop: impl Future<Output = CommandError>,
+) -> Result<Accepted, CommandError> {
+    let (client, mut job) = (BuilderClient { context, signer, builder, request }, None);
     let steps = async {
         let version = request.version.clone().or_else(|| source.version.clone());
-        let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::of);
-        let submission = Submission {
-            list: caller.await_step("uploading", link.upload(source)).await?,
+        let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::from_spec);
+        let submission = BuildSubmission {
+            list: context.await_step("uploading", client.upload(source)).await?,
             service: request.service.clone(),
             version: request.version.clone(),
             is_clean: request.is_clean,
             queues: request.queue.is_some(),
         };
-        let submitted: Submitted = link.call(&Step::Submit(submission)).await?;
+        let submitted: SubmitResponse = client.call(&BuildJobRequest::Submit(submission)).await?;
         // The job of an earlier command is not this one's to cancel.
         job = Some(submitted.id).filter(|_| !submitted.is_repeated);
-        let mut release = Chosen::named(&link.watch(submitted, version.as_ref()).await?);
+        let mut release = SelectedRelease::named(&client.watch(submitted, version.as_ref()).await?);
         (job, release.traits) = (None, traits);
-        roll_out(caller, request, &release).await
+        roll_out(context, request, &release).await
     };
     let failed = tokio::select! {
         biased;
@@ -73,22 +74,22 @@ pub(super) async fn deploy(
         accepted = steps => return accepted,
     };
     if let Some(id) = job {
-        link.cancel(id).await;
+        client.cancel(id).await;
     }
     Err(failed)
 }
 
 /// Way to the server that builds, through the one to which the command talks.
-struct Link<'a> {
-    caller: &'a Caller,
+struct BuilderClient<'a> {
+    context: &'a ClientContext,
     signer: &'a Signer,
     builder: &'a BuilderView,
-    request: &'a Request,
+    request: &'a DeployOptions,
 }
 
-impl Link<'_> {
-    async fn call<T: DeserializeOwned>(&self, step: &Step) -> Result<T, Failed> {
-        let (group, begun) = (&self.request.group, Instant::now());
+impl BuilderClient<'_> {
+    async fn call<T: DeserializeOwned>(&self, step: &BuildJobRequest) -> Result<T, CommandError> {
+        let (group, started) = (&self.request.group, Instant::now());
         let call = SignedBuildRequest::sign(
             self.signer,
             clock::wall(),
@@ -96,32 +97,33 @@ impl Link<'_> {
             group.clone(),
             codec::encode(step),
         );
-        let (message, mut is_told) = (BuildMessage::of(&codec::encode(&call)), false);
+        let (message, mut is_reported) = (BuildMessage::from_frame(&codec::encode(&call)), false);
         loop {
-            let answer = self.caller.client.call_builder(group, &message).await;
-            let why = match answer
-                .and_then(|answer| codec::decode(&answer.frame()).map_err(Failed::error)?)
-            {
-                Err(Failed { exit: Exit::Error, message }) => message,
-                answer => return answer,
+            let response = self.context.client.call_builder(group, &message).await;
+            let reason = match response.and_then(|response| {
+                codec::decode(&response.frame()).map_err(CommandError::error)?
+            }) {
+                Err(CommandError { exit: Exit::Error, message }) => message,
+                response => return response,
             };
-            if begun.elapsed() >= RETRY_FOR {
-                return Err(Failed::error(format!(
-                    "{why}\nA build that has begun goes on. To deploy it, run the same command again"
+            if started.elapsed() >= RETRY_TIMEOUT {
+                return Err(CommandError::error(format!(
+                    "{reason}\nA build that has begun goes on. To deploy it, run the same command again"
                 )));
             }
-            if !std::mem::replace(&mut is_told, true) {
-                self.caller
-                    .console
-                    .warn(&format!("warning: trying again for {} s: {why}", RETRY_FOR.as_secs()));
+            if !std::mem::replace(&mut is_reported, true) {
+                self.context.console.warn(&format!(
+                    "warning: trying again for {} s: {reason}",
+                    RETRY_TIMEOUT.as_secs()
+                ));
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Sends the chunks that the server lacks, and returns those of the list of the files.
-    async fn upload(&self, source: Source) -> Result<Vec<ChunkHash>, Failed> {
-        let upload = self.caller.step("reading the files", || Upload::of(&source))?;
+    async fn upload(&self, source: ReleaseSource) -> Result<Vec<ChunkHash>, CommandError> {
+        let upload = self.context.run_step("reading the files", || Upload::from_source(&source))?;
         let list = Vec::from_iter(
             upload.list_for_key()?.into_iter().map(|part| (ChunkRef::from_bytes(part), part)),
         );
@@ -130,25 +132,32 @@ impl Link<'_> {
             parts.get(chunk).map_or_else(|| upload.read(chunk), |part| Ok(part.to_vec()))
         };
         let (all, mut sent) = ([upload.chunks(), parts.keys().copied().collect()].concat(), 0);
-        for offered in all.chunks(OFFERED_MAX) {
-            let offer = Step::Offer(offered.iter().map(|chunk| chunk.hash).collect());
-            let lacks: Vec<bool> = self.call(&offer).await?;
+        for offered in all.chunks(OFFERED_CHUNKS_MAX) {
+            let offer = BuildJobRequest::Offer(offered.iter().map(|chunk| chunk.hash).collect());
+            let missing_flags: Vec<bool> = self.call(&offer).await?;
             let mut missing = Vec::from_iter(
-                offered.iter().zip(lacks).filter_map(|(chunk, lacks)| lacks.then_some(chunk)),
+                offered
+                    .iter()
+                    .zip(missing_flags)
+                    .filter_map(|(chunk, is_missing)| is_missing.then_some(chunk)),
             );
             while !missing.is_empty() {
-                let (mut batch, until) = (Vec::new(), sent + PUT_BYTES);
+                let (mut batch, until) = (Vec::new(), sent + BATCH_BYTES);
                 while let Some(chunk) = missing.pop_if(|_| sent < until) {
-                    batch.push(read(chunk).map_err(Failed::error)?.into());
+                    batch.push(read(chunk).map_err(CommandError::error)?.into());
                     sent += u64::from(chunk.len);
                 }
-                self.call::<()>(&Step::Put(batch)).await?;
+                self.call::<()>(&BuildJobRequest::Put(batch)).await?;
             }
         }
         let size = all.iter().map(|chunk| u64::from(chunk.len)).sum();
         let (name, group) = (&self.builder.name, &self.request.group);
-        self.caller.tell(|| {
-            format!("{name} builds for {group}: uploaded {} of {}", bytes(sent), bytes(size))
+        self.context.print_progress(|| {
+            format!(
+                "{name} builds for {group}: uploaded {} of {}",
+                format_bytes(sent),
+                format_bytes(size)
+            )
         });
         Ok(list.iter().map(|(chunk, _)| chunk.hash).collect())
     }
@@ -156,20 +165,20 @@ impl Link<'_> {
     /// Shows the job until it ends, and returns the id of its release.
     async fn watch(
         &self,
-        submitted: Submitted,
+        submitted: SubmitResponse,
         version: Option<&Version>,
-    ) -> Result<String, Failed> {
-        let (id, mut output) = (submitted.id, Output::of(self.caller, submitted));
+    ) -> Result<String, CommandError> {
+        let (id, mut output) = (submitted.id, JobOutputPrinter::new(self.context, submitted));
         loop {
-            match output.show(self.call(&Step::Watch(id, output.next)).await?) {
+            match output.show(self.call(&BuildJobRequest::Watch(id, output.next_line)).await?) {
                 JobState::Running => {}
                 JobState::AwaitsSignature(header) => {
-                    self.call(&Step::Sign(id, self.sign(header, version)?)).await?
+                    self.call(&BuildJobRequest::Sign(id, self.sign(header, version)?)).await?
                 }
                 JobState::Done(release) => return Ok(release),
                 JobState::Failed(failed) => return Err(failed),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -178,25 +187,27 @@ impl Link<'_> {
         &self,
         unsigned: SignedHeader,
         version: Option<&Version>,
-    ) -> Result<SignedHeader, Failed> {
-        let header = unsigned.header().map_err(Failed::error)?;
-        let is_wanted =
+    ) -> Result<SignedHeader, CommandError> {
+        let header = unsigned.header().map_err(CommandError::error)?;
+        let is_expected =
             version.is_none_or(|version| {
                 build_number(header.version.as_str(), version.as_str()).is_some()
             }) && self.request.service.as_ref().is_none_or(|service| *service == header.service)
                 && header.build.is_none_or(|build| build.group == self.request.group);
-        let other = || {
-            Failed::error("the server asks for a signature of another release; nothing was signed")
+        let mismatch = || {
+            CommandError::error(
+                "the server asks for a signature of another release; nothing was signed",
+            )
         };
-        is_wanted.then(|| self.signer.sign_frame(unsigned.bytes)).ok_or_else(other)
+        is_expected.then(|| self.signer.sign_frame(unsigned.bytes)).ok_or_else(mismatch)
     }
 
     async fn cancel(&self, id: JobId) {
         if !matches!(
-            tokio::time::timeout(CANCELS_WITHIN, self.call(&Step::Cancel(id))).await,
+            tokio::time::timeout(CANCEL_TIMEOUT, self.call(&BuildJobRequest::Cancel(id))).await,
             Ok(Ok(()))
         ) {
-            self.caller.console.warn(&format!(
+            self.context.console.warn(&format!(
                 "warning: the build on {} may go on. It deploys nothing by itself",
                 self.builder.name
             ));

@@ -11,23 +11,25 @@ mod worker;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_api::build_job::{BuilderView, JobState, Line, Progress, Submitted};
-use baton_api::caller::Caller;
-use baton_api::exit::Failed;
+use baton_api::build_job::{
+    BuildJobProgress, BuildOutputLine, BuilderView, JobState, SubmitResponse,
+};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
 use baton_api::request::Accepted;
 use baton_base::id::{ChunkHash, GroupName, Version};
-use baton_host::build_job::{self, Job, LOOK_EVERY, Spec, Task};
+use baton_host::build_job::{self, BuildJob, BuildJobSpec, BuildTask, POLL_INTERVAL};
 use baton_mesh::trust::credential::Signer;
 use baton_release::origin::Origin;
-use baton_source::{Source, ci};
+use baton_source::{ReleaseSource, ci};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{Request, build};
+use crate::{DeployOptions, build};
 pub use worker::work;
 
 /// Time in which a command notices that its laptop has gone. Until then, it may still submit a job.
-const HANGS_UP_WITHIN: Duration = Duration::from_secs(2);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answer of servers up to version 0.5.0 to a call that they lack.
 const UNKNOWN_CALL: &str =
@@ -35,8 +37,8 @@ const UNKNOWN_CALL: &str =
 
 /// Work of a job with the key of this server.
 #[derive(Serialize, Deserialize)]
-struct Deployment {
-    request: Request,
+struct JobDeployment {
+    request: DeployOptions,
     builder: BuilderView,
     /// Temporary directory of the command, which the job takes over.
     files: PathBuf,
@@ -46,46 +48,52 @@ struct Deployment {
 
 /// Returns the server that builds for a group.
 pub(crate) async fn find_builder(
-    caller: &Caller,
+    context: &ClientContext,
     group: &GroupName,
-) -> Result<BuilderView, Failed> {
-    caller.client.builder(group).await.map_err(|failed| match failed.message.as_str() {
-        UNKNOWN_CALL => Failed::refused("the server has an older baton, which does not build for a key. Upgrade the mesh, or build the files here and deploy their directory"),
+) -> Result<BuilderView, CommandError> {
+    context.client.builder(group).await.map_err(|failed| match failed.message.as_str() {
+        UNKNOWN_CALL => CommandError::refused("the server has an older baton, which does not build for a key. Upgrade the mesh, or build the files here and deploy their directory"),
         _ => failed,
     })
 }
 
 /// Deploys sources with the key of this server. A job that this process owns ends with it, unless it [detaches](detach) first.
-pub(crate) async fn on_this_server(
-    caller: &Caller,
-    request: &Request,
-    source: Source,
+pub(crate) async fn deploy_with_local_key(
+    context: &ClientContext,
+    request: &DeployOptions,
+    source: ReleaseSource,
     upload: Option<ChunkHash>,
-) -> Result<Accepted, Failed> {
-    let builder = find_builder(caller, &request.group).await?;
-    let sources = upload
-        .map_or_else(|| caller.step("reading the sources", || build::hash_of(&source)), Ok)?;
-    let variables = caller.client.builds(&request.group).await?.variables;
-    let options = Request { what: String::new(), ..request.clone() };
+) -> Result<Accepted, CommandError> {
+    let builder = find_builder(context, &request.group).await?;
+    let sources = upload.map_or_else(
+        || context.run_step("reading the sources", || build::hash_sources(&source)),
+        Ok,
+    )?;
+    let variables = context.client.builds(&request.group).await?.variables;
+    let options = DeployOptions { what: String::new(), ..request.clone() };
     let fingerprint =
         serde_json::to_string(&(sources, &source.origin, &source.version, options, variables))
-            .map_err(Failed::error)?;
+            .map_err(CommandError::error)?;
     let (files, origin, version) =
         (source.path.clone(), source.origin.clone(), source.version.clone());
-    let deployment = Deployment { request: request.clone(), builder, files, origin, version };
-    let task =
-        Task::Own { upload, deployment: serde_json::to_value(deployment).map_err(Failed::error)? };
-    let (submitted, _attached) =
-        build_job::submit(&Spec { fingerprint, task }, (&caller.data_dir, &caller.socket))?;
-    let (mut output, mut source) = (Output::of(caller, submitted), Some(source));
+    let deployment = JobDeployment { request: request.clone(), builder, files, origin, version };
+    let task = BuildTask::Own {
+        upload,
+        deployment: serde_json::to_value(deployment).map_err(CommandError::error)?,
+    };
+    let (submitted, _attached) = build_job::submit(
+        &BuildJobSpec { fingerprint, task },
+        (&context.data_dir, &context.socket),
+    )?;
+    let (mut output, mut source) = (JobOutputPrinter::new(context, submitted), Some(source));
     loop {
-        match output.show(Job(submitted.id).progress(output.next)?) {
+        match output.show(BuildJob(submitted.id).progress(output.next_line)?) {
             JobState::Done(rollout) => {
                 return Ok(Accepted { rollout: Some(rollout), ..Accepted::default() });
             }
             JobState::Failed(failed) => return Err(failed),
             JobState::Running | JobState::AwaitsSignature(_) => {
-                tokio::time::sleep(LOOK_EVERY).await
+                tokio::time::sleep(POLL_INTERVAL).await
             }
         }
         // A signal would leave the rest of the directory behind.
@@ -94,24 +102,24 @@ pub(crate) async fn on_this_server(
 }
 
 /// Deploys sources with the key of a machine outside the mesh.
-pub(crate) async fn from_outside(
-    caller: &Caller,
+pub(crate) async fn deploy_from_outside(
+    context: &ClientContext,
     signer: &Signer,
-    request: &Request,
-    mut source: Source,
-) -> Result<Accepted, Failed> {
-    let builder = find_builder(caller, &request.group).await?;
+    request: &DeployOptions,
+    mut source: ReleaseSource,
+) -> Result<Accepted, CommandError> {
+    let builder = find_builder(context, &request.group).await?;
     source.origin =
         source.origin.take().or_else(|| request.version.as_ref().and_then(|_| ci::origin()));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failed::error)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failed::error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::error)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::error)?;
     let stop = async {
         tokio::select! {
             _ = interrupt.recv() => canceled(),
             _ = terminate.recv() => canceled(),
         }
     };
-    let accepted = delegation::deploy(caller, (signer, &builder), request, source, stop).await;
+    let accepted = delegation::deploy(context, (signer, &builder), request, source, stop).await;
     // A signal that was caught once no longer ends the process by itself.
     tokio::spawn(async move {
         terminate.recv().await;
@@ -120,53 +128,52 @@ pub(crate) async fn from_outside(
     accepted
 }
 
-fn canceled() -> Failed {
-    Failed::error("the deployment was canceled. A rollout that has begun goes on")
+fn canceled() -> CommandError {
+    CommandError::error("the deployment was canceled. A rollout that has begun goes on")
 }
 
 /// Lets the job that this process watches go on without it.
 pub fn detach() {
-    build_job::all().for_each(Job::detach);
+    build_job::all().for_each(BuildJob::detach);
 }
 
 /// Ends the jobs for the upload of a laptop. If the owner of a job stays, the laptop was only a second watcher.
-pub async fn cancel(upload: ChunkHash) -> Result<(), Failed> {
-    let is_meant =
-        |spec: Spec| matches!(spec.task, Task::Own { upload: Some(own), .. } if own == upload);
-    let begun = Instant::now();
-    while begun.elapsed() < HANGS_UP_WITHIN {
+pub async fn cancel(upload: ChunkHash) -> Result<(), CommandError> {
+    let is_for_upload = |spec: BuildJobSpec| matches!(spec.task, BuildTask::Own { upload: Some(job_upload), .. } if job_upload == upload);
+    let started = Instant::now();
+    while started.elapsed() < DISCONNECT_TIMEOUT {
         build_job::all()
-            .filter(|job| job.spec().is_some_and(is_meant) && !job.is_shared())
-            .try_for_each(Job::cancel)?;
-        tokio::time::sleep(LOOK_EVERY).await;
+            .filter(|job| job.spec().is_some_and(is_for_upload) && !job.is_shared())
+            .try_for_each(BuildJob::cancel)?;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Output of a job on the console of a command, from its first line on.
-struct Output<'a> {
-    caller: &'a Caller,
-    next: u64,
+struct JobOutputPrinter<'a> {
+    context: &'a ClientContext,
+    next_line: u64,
 }
 
-impl<'a> Output<'a> {
-    fn of(caller: &'a Caller, submitted: Submitted) -> Self {
+impl<'a> JobOutputPrinter<'a> {
+    fn new(context: &'a ClientContext, submitted: SubmitResponse) -> Self {
         if submitted.is_repeated {
-            caller.tell(|| {
+            context.print_progress(|| {
                 "an earlier command has begun this build, and this one watches it".to_owned()
             });
         }
-        Self { caller, next: 0 }
+        Self { context, next_line: 0 }
     }
 
-    fn show(&mut self, Progress { lines, next, state }: Progress) -> JobState {
+    fn show(&mut self, BuildJobProgress { lines, next, state }: BuildJobProgress) -> JobState {
         for line in lines {
             match line {
-                Line::Output(text) => self.caller.tell(|| text),
-                Line::Error(text) => self.caller.console.warn(&text),
+                BuildOutputLine::Output(text) => self.context.print_progress(|| text),
+                BuildOutputLine::Error(text) => self.context.console.warn(&text),
             }
         }
-        self.next = next;
+        self.next_line = next;
         state
     }
 }

@@ -16,12 +16,12 @@ use super::{LAYERS_MAX, layer_files};
 const EXTENSION_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Beginning of the name by which a layer deletes a file of the layers below it, and the name by which it empties a directory.
-const DELETED: &[u8] = b".wh.";
-const EMPTIED: &[u8] = b".wh..wh..opq";
+const WHITEOUT_PREFIX: &[u8] = b".wh.";
+const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 
 /// Entry of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub enum ImageEntry {
     /// A directory.
     Directory,
     /// File, with the file that has the contents of its layer, and its offset and size there.
@@ -42,9 +42,12 @@ pub fn absolute(path: &Path) -> PathBuf {
     })
 }
 
-/// Returns the entries of a release's image that are `wanted`. Blocks.
-pub fn list(tree: &Path, wanted: impl Fn(&Path) -> bool) -> io::Result<BTreeMap<PathBuf, Entry>> {
-    let mut all = BTreeMap::<PathBuf, Entry>::new();
+/// Returns the entries of a release's image that are `filter`. Blocks.
+pub fn list(
+    tree: &Path,
+    filter: impl Fn(&Path) -> bool,
+) -> io::Result<BTreeMap<PathBuf, ImageEntry>> {
+    let mut all = BTreeMap::<PathBuf, ImageEntry>::new();
     for [headers, contents] in
         (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
     {
@@ -52,13 +55,15 @@ pub fn list(tree: &Path, wanted: impl Fn(&Path) -> bool) -> io::Result<BTreeMap<
         read_layer(&headers, &contents, |path, entry| {
             let (parent, name) =
                 (path.parent().unwrap_or(&path), path.file_name().unwrap_or_default().as_bytes());
-            match name.strip_prefix(DELETED) {
-                _ if name == EMPTIED => all.retain(|it, _| it == parent || !it.starts_with(parent)),
+            match name.strip_prefix(WHITEOUT_PREFIX) {
+                _ if name == OPAQUE_WHITEOUT => {
+                    all.retain(|it, _| it == parent || !it.starts_with(parent))
+                }
                 Some(name) => {
                     let deleted = parent.join(OsStr::from_bytes(name));
                     all.retain(|it, _| !it.starts_with(&deleted));
                 }
-                None if wanted(&path) => added.push((path, entry)),
+                None if filter(&path) => added.push((path, entry)),
                 None => {}
             }
         })?;
@@ -70,7 +75,7 @@ pub fn list(tree: &Path, wanted: impl Fn(&Path) -> bool) -> io::Result<BTreeMap<
 fn read_layer(
     headers: &Path,
     contents: &Path,
-    mut take: impl FnMut(PathBuf, Entry),
+    mut on_entry: impl FnMut(PathBuf, ImageEntry),
 ) -> io::Result<()> {
     let mut headers = BufReader::new(File::open(headers)?);
     let (mut header, mut offset, mut long_name) = (Header::new_old(), 0u64, None);
@@ -89,25 +94,25 @@ fn read_layer(
                 let mut bytes = Vec::new();
                 (&mut headers).take(padded.min(EXTENSION_BYTES_MAX)).read_to_end(&mut bytes)?;
                 bytes.truncate(usize::try_from(size).unwrap_or(usize::MAX));
-                long_name = name_in(kind, &bytes).or(long_name);
+                long_name = extension_name(kind, &bytes).or(long_name);
                 continue;
             }
-            EntryType::Directory => Entry::Directory,
+            EntryType::Directory => ImageEntry::Directory,
             kind if kind.is_file() => {
                 let at = offset;
                 offset = offset.saturating_add(padded);
-                Entry::File(contents.to_owned(), at, size)
+                ImageEntry::File(contents.to_owned(), at, size)
             }
-            _ => Entry::Other(header.link_name_bytes().unwrap_or_default().into_owned()),
+            _ => ImageEntry::Other(header.link_name_bytes().unwrap_or_default().into_owned()),
         };
         let name = long_name.take().unwrap_or_else(|| header.path_bytes().into_owned());
-        take(absolute(Path::new(OsStr::from_bytes(&name))), entry);
+        on_entry(absolute(Path::new(OsStr::from_bytes(&name))), entry);
     }
     Ok(())
 }
 
 /// Returns the name that an extension gives to the next entry.
-fn name_in(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
+fn extension_name(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
     match kind {
         EntryType::GNULongName => bytes.split(|it| *it == 0).next().map(<[u8]>::to_vec),
         EntryType::XHeader => {
@@ -119,14 +124,14 @@ fn name_in(kind: EntryType, bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the files below `directory` that the image in `new` has added, changed or deleted since that in `old`. Blocks.
-pub fn changed(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn changed_files(old: &Path, new: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let hashes = |tree| {
         let mut hashes = BTreeMap::new();
         for (path, entry) in list(tree, |it| it.starts_with(directory))? {
             let hash = match entry {
-                Entry::Directory => continue,
-                Entry::Other(target) => blake3::hash(&target),
-                Entry::File(contents, offset, size) => {
+                ImageEntry::Directory => continue,
+                ImageEntry::Other(target) => blake3::hash(&target),
+                ImageEntry::File(contents, offset, size) => {
                     let mut file = File::open(contents)?;
                     file.seek(SeekFrom::Start(offset))?;
                     blake3::Hasher::new().update_reader(file.take(size))?.finalize()
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_container_would_see_in_another_way_has_changed() {
+    fn only_differences_visible_in_the_container_count_as_changes() {
         let long = format!("data/{}", "long".repeat(40));
         let base: &[_] = &[
             ("data/", ""),
@@ -195,7 +200,7 @@ mod tests {
             ("./data/new", ""),
         ];
         let (old, new) = (image("{}", &[base]), image("{}", &[base, top]));
-        let found = changed(old.path(), new.path(), Path::new("/data")).unwrap();
+        let found = changed_files(old.path(), new.path(), Path::new("/data")).unwrap();
         assert_eq!(
             found,
             [&format!("/{long}"), "/data/new", "/data/gone", "/data/old/a"].map(PathBuf::from)

@@ -73,13 +73,13 @@ mod tests {
     }
 
     #[test]
-    fn new_times_leave_the_contents_as_they_are() {
+    fn new_modification_times_do_not_change_the_contents_file() {
         assert_eq!(parts(&archive(1)).1, parts(&archive(2)).1);
         assert_eq!(parts(&archive(1)).1.len(), 2048);
     }
 
     #[test]
-    fn any_bytes_are_restored() {
+    fn split_and_join_restore_any_input() {
         let archive = archive(1);
         for layer in (0..=archive.len()).flat_map(|at| [&archive[..at], &archive[at..]]) {
             let ((headers, contents), mut joined) = (parts(layer), Vec::new());

@@ -20,7 +20,7 @@ use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{ReleaseId, ServiceName};
 use layer::BLOCK_BYTES;
 
-use crate::engine::Engine;
+use crate::engine::ContainerEngine;
 
 /// Largest manifest or configuration in bytes. Registries accept no more.
 pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -29,7 +29,7 @@ pub const JSON_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub const LAYERS_MAX: usize = 256;
 
 /// Returns the archive with an image that a directory brings. A link does not count, as it could lead anywhere.
-pub fn archive_in(source: &Path) -> Option<PathBuf> {
+pub fn find_archive(source: &Path) -> Option<PathBuf> {
     Some(source.join("image.tar"))
         .filter(|path| path.symlink_metadata().is_ok_and(|it| it.is_file()))
 }
@@ -40,7 +40,7 @@ pub fn config_file(tree: &Path) -> PathBuf {
 }
 
 /// Returns the processor for which the image of a release is built, such as `amd64`.
-pub fn processor(tree: &Path) -> Option<String> {
+pub fn cpu_architecture(tree: &Path) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Config {
         architecture: String,
@@ -49,27 +49,27 @@ pub fn processor(tree: &Path) -> Option<String> {
     let Config { architecture } = serde_json::from_reader(file).ok()?;
     let is_word =
         architecture.len() <= 16 && architecture.bytes().all(|it| it.is_ascii_alphanumeric());
-    Some(architecture).filter(|it| is_word && !it.is_empty() && it != "unknown")
+    Some(architecture).filter(|name| is_word && !name.is_empty() && name != "unknown")
 }
 
 /// Places and variables that the configuration of an image declares.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Places {
+pub struct ImageSettings {
     working_dir: Option<PathBuf>,
     volumes: Option<BTreeMap<PathBuf, serde::de::IgnoredAny>>,
     env: Option<Vec<String>>,
 }
 
-impl Places {
+impl ImageSettings {
     /// Reads the places of a release's image.
-    pub fn of(tree: &Path) -> Result<Self, String> {
+    pub fn load(tree: &Path) -> Result<Self, String> {
         #[derive(serde::Deserialize)]
         struct Config {
-            config: Option<Places>,
+            config: Option<ImageSettings>,
         }
         let unreadable =
-            |why: String| format!("the configuration of its image cannot be read: {why}");
+            |reason: String| format!("the configuration of its image cannot be read: {reason}");
         let file = File::open(config_file(tree)).map_err(|it| unreadable(it.to_string()))?;
         let read = serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX));
         read.map(|it: Config| it.config.unwrap_or_default())
@@ -77,7 +77,7 @@ impl Places {
     }
 
     /// Returns whether an `ENV` has this name.
-    pub fn sets(&self, variable: &str) -> bool {
+    pub fn sets_variable(&self, variable: &str) -> bool {
         self.env.iter().flatten().any(|entry| entry.split('=').next() == Some(variable))
     }
 
@@ -115,15 +115,15 @@ impl fmt::Display for ImageName {
 }
 
 /// Returns the release of an image that an engine lists; `None` if baton has not loaded it.
-pub fn release_of(listed: &str) -> Option<ReleaseId> {
+pub fn parse_release_id(listed: &str) -> Option<ReleaseId> {
     let name = listed.strip_prefix("localhost/").unwrap_or(listed); // as podman has it
     name.strip_prefix("baton/")?.split_once(':')?.1.parse().ok()
 }
 
 /// Loads the image of a release, unless the engine has it.
-pub async fn load(engine: Engine, name: &ImageName, tree: &Path) -> Result<(), String> {
+pub async fn load(engine: ContainerEngine, name: &ImageName, tree: &Path) -> Result<(), String> {
     let (name, tree) = (name.to_string(), tree.to_owned());
-    if engine.ask(&["image", "inspect", "--format={{.Id}}", &name]).await.is_ok() {
+    if engine.query(&["image", "inspect", "--format={{.Id}}", &name]).await.is_ok() {
         return Ok(());
     }
     tracing::info!(%engine, image = name, "loading an image");
@@ -140,7 +140,7 @@ pub async fn load(engine: Engine, name: &ImageName, tree: &Path) -> Result<(), S
 }
 
 /// Writes an archive like that of `docker save`. The release has no say in its manifest, or it could replace any image.
-fn write_archive(name: &str, tree: &Path, to: &mut impl Write) -> io::Result<()> {
+fn write_archive(name: &str, tree: &Path, writer: &mut impl Write) -> io::Result<()> {
     let mut layers = Vec::new();
     for [headers, contents] in
         (0..LAYERS_MAX).map(|at| layer_files(tree, at)).take_while(|[it, _]| it.exists())
@@ -150,25 +150,29 @@ fn write_archive(name: &str, tree: &Path, to: &mut impl Write) -> io::Result<()>
             format!("{}.tar", layers.len()),
             headers.metadata()?.len() + contents.metadata()?.len(),
         );
-        append(to, &path, size, |to| {
-            layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), to)
+        append(writer, &path, size, |writer| {
+            layer::join(&mut BufReader::new(headers), &mut BufReader::new(contents), writer)
         })?;
         layers.push(path);
     }
     failpoint::reach(Failpoint::HalfLoaded);
     let mut config = File::open(config_file(tree))?;
-    append(to, "config.json", config.metadata()?.len(), |to| io::copy(&mut config, to).map(drop))?;
+    append(writer, "config.json", config.metadata()?.len(), |writer| {
+        io::copy(&mut config, writer).map(drop)
+    })?;
     // The manifest comes last, so that an interrupted archive names no image.
     let manifest =
         serde_json::json!([{ "Config": "config.json", "RepoTags": [name], "Layers": layers }])
             .to_string();
-    append(to, "manifest.json", manifest.len() as u64, |to| to.write_all(manifest.as_bytes()))?;
-    pad(to, 2 * BLOCK_BYTES)?;
-    to.flush()
+    append(writer, "manifest.json", manifest.len() as u64, |writer| {
+        writer.write_all(manifest.as_bytes())
+    })?;
+    pad(writer, 2 * BLOCK_BYTES)?;
+    writer.flush()
 }
 
 fn append<W: Write>(
-    to: &mut W,
+    writer: &mut W,
     path: &str,
     size: u64,
     write: impl FnOnce(&mut W) -> io::Result<()>,
@@ -178,13 +182,13 @@ fn append<W: Write>(
     header.set_size(size);
     header.set_mode(0o600);
     header.set_cksum();
-    to.write_all(header.as_bytes())?;
-    write(to)?;
-    pad(to, size.next_multiple_of(BLOCK_BYTES) - size)
+    writer.write_all(header.as_bytes())?;
+    write(writer)?;
+    pad(writer, size.next_multiple_of(BLOCK_BYTES) - size)
 }
 
-fn pad(to: &mut impl Write, bytes: u64) -> io::Result<()> {
-    io::copy(&mut io::repeat(0).take(bytes), to).map(drop)
+fn pad(writer: &mut impl Write, bytes: u64) -> io::Result<()> {
+    io::copy(&mut io::repeat(0).take(bytes), writer).map(drop)
 }
 
 #[cfg(test)]
@@ -192,12 +196,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_baton_gives_belong_to_releases() {
+    fn only_image_names_from_baton_map_to_releases() {
         let release = ReleaseId([1; 32]);
         let name = ImageName { service: "My._Shop-".parse().unwrap(), release }.to_string();
         assert_eq!(name, format!("baton/my-shop:{release}"));
-        assert_eq!(release_of(&format!("localhost/{name}")), Some(release));
-        assert_eq!(release_of(&format!("example.org/{name}")), None);
-        assert_eq!(release_of("baton/shop:v1"), None);
+        assert_eq!(parse_release_id(&format!("localhost/{name}")), Some(release));
+        assert_eq!(parse_release_id(&format!("example.org/{name}")), None);
+        assert_eq!(parse_release_id("baton/shop:v1"), None);
     }
 }

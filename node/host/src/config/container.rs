@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 
 /// Placeholder for the port of a slot.
 pub const PORT_VARIABLE: &str = "${port}";
@@ -26,7 +26,7 @@ pub(super) const KEYS: [&str; 11] = [
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ContainerConfig {
     /// Engine that runs the containers.
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     /// Name of the service's container in the first slot; `None` for that of its unit.
     pub name: Option<String>,
     /// Network; `None` for the engine's default.
@@ -51,7 +51,7 @@ pub struct ContainerConfig {
 
 impl ContainerConfig {
     /// Returns the defaults.
-    pub fn new(engine: Engine) -> Self {
+    pub fn new(engine: ContainerEngine) -> Self {
         let (name, network, ip, user, memory, cpus) = Default::default();
         let (aliases, ports, volumes, arguments) = Default::default();
         Self { engine, name, network, ip, aliases, ports, volumes, user, memory, cpus, arguments }
@@ -64,11 +64,11 @@ impl ContainerConfig {
 
     /// Whether a connection succeeds even if the service does not listen, because Docker's proxy accepts it.
     pub fn has_proxy(&self) -> bool {
-        self.engine == Engine::Docker && !self.has_host_network()
+        self.engine == ContainerEngine::Docker && !self.has_host_network()
     }
 
     /// Returns the settings for a slot with this port. The release listens at `inside`, or else at the same port.
-    pub fn at_port(&self, port: &str, inside: Option<String>) -> Self {
+    pub fn for_port(&self, port: &str, inside: Option<String>) -> Self {
         let mut ports: Vec<_> =
             self.ports.iter().map(|it| it.replace(PORT_VARIABLE, port)).collect();
         if ports.is_empty() && !self.has_host_network() {
@@ -78,10 +78,10 @@ impl ContainerConfig {
     }
 
     /// Returns the port inside the container to which a port of the server leads.
-    pub fn port_inside(&self, port: u16) -> u16 {
+    pub fn container_port(&self, port: u16) -> u16 {
         let inside = |published: &String| {
             // Both sides may be ranges, as in 8000-8009:80-89.
-            let mut parts = published.trim_end_matches("/tcp").rsplit(':').map(port_range);
+            let mut parts = published.trim_end_matches("/tcp").rsplit(':').map(parse_port_range);
             let (inside, outside) = (parts.next()??, parts.next()??);
             let offset = outside.contains(&port).then(|| port - outside.start())?;
             Some(inside.start().saturating_add(offset).min(*inside.end()))
@@ -122,19 +122,19 @@ impl ContainerConfig {
 }
 
 /// Parses a port, or a range such as `80-89`.
-fn port_range(text: &str) -> Option<core::ops::RangeInclusive<u16>> {
+fn parse_port_range(text: &str) -> Option<core::ops::RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
 /// Checks the name of a container.
-pub(super) fn name(text: &str) -> Result<String, String> {
-    super::unit::credential(text)
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
+    super::unit::parse_credential_name(text)
         .map_err(|_| format!("\"{text}\" is not the name of a container, such as shop"))
 }
 
 /// Refuses an option that would take the container away from its unit, or that has a key of its own.
-pub(super) fn argument(text: &str) -> Result<String, String> {
+pub(super) fn parse_argument(text: &str) -> Result<String, String> {
     match text.split('=').next().unwrap_or_default() {
         "-d" | "--detach" | "--restart" | "--rm" | "--pull" => {
             Err(format!("remove {text}: baton starts, restarts and removes the container"))
@@ -151,13 +151,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_counted_at_the_port_inside() {
-        let mut config = ContainerConfig::new(Engine::Docker);
-        assert_eq!(config.at_port("8001", Some("80".into())).port_inside(8001), 80);
+    fn published_port_maps_to_the_container_port() {
+        let mut config = ContainerConfig::new(ContainerEngine::Docker);
+        assert_eq!(config.for_port("8001", Some("80".into())).container_port(8001), 80);
         config.ports =
             ["8001:53/udp", "9000:90", "[::1]:${port}:3000/tcp"].map(String::from).into();
-        assert_eq!(config.at_port("8001", None).port_inside(8001), 3000);
+        assert_eq!(config.for_port("8001", None).container_port(8001), 3000);
         config.ports = vec!["8000-8009:80-89".to_owned()];
-        assert_eq!(config.port_inside(8001), 81);
+        assert_eq!(config.container_port(8001), 81);
     }
 }

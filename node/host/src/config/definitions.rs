@@ -9,46 +9,46 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::settings::definition::{LocalDefinition, ServiceLayout};
 
-use super::group::{GroupConfig, GroupSettings};
-use super::{ConfigError, Source, unit};
+use super::group::{GroupConfig, RawGroupConfig};
+use super::{ConfigError, SettingSource, unit};
 use baton_files::file;
 
 /// Name of the copy in the data directory.
 const FILE: &str = "groups.json";
 
 /// Definition of each group.
-pub type Definitions = BTreeMap<GroupName, LocalDefinition>;
+pub type GroupDefinitions = BTreeMap<GroupName, LocalDefinition>;
 
 /// Sources of the groups of a node.
 #[derive(Clone, Debug, Default)]
 pub struct GroupSources {
     /// Tables of `node.toml`.
-    pub(super) tables: BTreeMap<GroupName, GroupSettings>,
+    pub(super) tables: BTreeMap<GroupName, RawGroupConfig>,
     /// Definitions, as the daemon has stored them last.
-    pub definitions: Definitions,
+    pub definitions: GroupDefinitions,
 }
 
 impl GroupSources {
     pub(super) fn load(
-        tables: BTreeMap<GroupName, GroupSettings>,
+        tables: BTreeMap<GroupName, RawGroupConfig>,
         data_dir: &Path,
     ) -> Result<Self, ConfigError> {
         let path = data_dir.join(FILE);
-        let wrong = |why: String| ConfigError::Value {
-            at: Source::Default,
+        let invalid = |reason: String| ConfigError::Value {
+            at: SettingSource::Default,
             key: "groups".to_owned(),
             why: format!(
-                "{} cannot be read: {why}. Delete it, and the daemon writes it anew",
+                "{} cannot be read: {reason}. Delete it, and the daemon writes it anew",
                 path.display()
             ),
         };
         let definitions = match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|it| wrong(it.to_string()))?,
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|it| invalid(it.to_string()))?,
             // Whoever may not look into the data directory cannot act on its groups either.
             Err(error) if !path.exists() || error.kind() == io::ErrorKind::PermissionDenied => {
-                Definitions::new()
+                GroupDefinitions::new()
             }
-            Err(error) => return Err(wrong(error.to_string())),
+            Err(error) => return Err(invalid(error.to_string())),
         };
         Ok(Self { tables, definitions })
     }
@@ -57,7 +57,7 @@ impl GroupSources {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn store(&mut self, definitions: Definitions, data_dir: &Path) -> io::Result<()> {
+    pub fn store(&mut self, definitions: GroupDefinitions, data_dir: &Path) -> io::Result<()> {
         file::replace(&data_dir.join(FILE), &serde_json::to_string_pretty(&definitions)?)?;
         self.definitions = definitions;
         Ok(())
@@ -65,11 +65,11 @@ impl GroupSources {
 
     /// Returns the definitions as this node is to take them. An adopted service whose table goes, as in `baton unadopt`, must not
     /// become one that baton writes, for as long as the node `is_member` of its group.
-    pub fn accepted(
+    pub fn adjust_for_node(
         &self,
-        mut definitions: Definitions,
+        mut definitions: GroupDefinitions,
         is_member: impl Fn(&GroupName) -> bool,
-    ) -> Definitions {
+    ) -> GroupDefinitions {
         for (name, definition) in &mut definitions {
             definition.is_named &= match self.tables.get(name) {
                 Some(table) => {
@@ -98,7 +98,7 @@ impl GroupSources {
     }
 
     /// Returns the keys of a group's table that decide what runs and where, for people. Values of `vars` may be secret, and are left out.
-    pub fn keys_of(&self, group: &GroupName) -> BTreeMap<String, String> {
+    pub fn display_keys(&self, group: &GroupName) -> BTreeMap<String, String> {
         let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
         let path = |path: &PathBuf| path.display().to_string();
         let joined = |all: Vec<String>| Some(all.join(",")).filter(|it| !it.is_empty());
@@ -126,7 +126,7 @@ impl GroupSources {
                 settings.fill_in(&definition.layout);
             }
             let is_kept = self.definitions.get(name).is_some_and(|it| it.layout.keeps_directory);
-            settings.choose_directory(directory_of(data_dir, name), is_kept);
+            settings.choose_directory(group_directory(data_dir, name), is_kept);
             (name.clone(), settings.resolve(name, data_dir))
         };
         self.tables.keys().chain(named).map(resolve).collect_map()
@@ -134,7 +134,7 @@ impl GroupSources {
 }
 
 /// Returns the directory of a site, or of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
-pub fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
+pub fn group_directory(data_dir: &Path, group: &GroupName) -> PathBuf {
     let mut parent = std::path::absolute(data_dir)
         .unwrap_or_else(|_| data_dir.to_owned())
         .components()
@@ -144,7 +144,7 @@ pub fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
     PathBuf::from(parent).join(group.as_str())
 }
 
-impl GroupSettings {
+impl RawGroupConfig {
     /// Takes from a layout what the table leaves open, and notes what it overrides.
     fn fill_in(&mut self, layout: &ServiceLayout) {
         if let Some(port) = layout.port.map(|it| it.to_string())
@@ -153,18 +153,18 @@ impl GroupSettings {
             self.overridden.push("port");
         }
         if layout.second_port.is_some() {
-            let own = self.second_port;
-            self.second_port = own.or(layout.second_port);
+            let local = self.second_port;
+            self.second_port = local.or(layout.second_port);
             if self.check().is_err() {
-                self.second_port = own;
+                self.second_port = local;
             }
             self.overridden
                 .extend((self.second_port != layout.second_port).then_some("second_port"));
         }
         let checked = |text: &String| match text.strip_prefix('/') {
             Some(_) if self.container.is_none() => None,
-            Some(inner) => unit::persisted(inner).ok().map(|it| Path::new("/").join(it)),
-            None => unit::persisted(text).ok(),
+            Some(inner) => unit::parse_persist_path(inner).ok().map(|it| Path::new("/").join(it)),
+            None => unit::parse_persist_path(text).ok(),
         };
         self.group_persist = layout.persist.iter().filter_map(checked).collect();
     }

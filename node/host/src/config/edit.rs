@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use baton_base::id::GroupName;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, TomlError, Value};
 
 use super::{ContainerConfig, UnitConfig};
 
 /// Returns the text after a change. New tables stand below the comments of a file that has nothing else.
-fn changed(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
+fn edit_document(text: &str, change: impl FnOnce(&mut DocumentMut)) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
     let only_comments = document.is_empty() && !text.trim().is_empty();
     if only_comments {
@@ -33,7 +33,7 @@ pub fn with_unit(
     workers: &[String],
     port: u16,
 ) -> Result<String, TomlError> {
-    changed(text, |document| {
+    edit_document(text, |document| {
         change_group(document, group, port, |table| put_unit(table, unit, workers))
     })
 }
@@ -49,7 +49,7 @@ pub fn with_companions(
     show_release: bool,
     port_owner: Option<&str>,
 ) -> Result<String, TomlError> {
-    changed(text, |document| {
+    edit_document(text, |document| {
         let table = document.get_mut("groups").and_then(|it| it.get_mut(group.as_str()));
         let Some(table) = table.and_then(Item::as_table_like_mut) else { return };
         if !together.is_empty() {
@@ -85,10 +85,13 @@ pub fn with_container(
             Item::Table(keys.map(|(key, item)| (key, item.clone())).collect()),
         );
     };
-    changed(text, |document| change_group(document, group, port, put))
+    edit_document(text, |document| change_group(document, group, port, put))
 }
 
-fn table_of<'a>(document: &'a mut DocumentMut, group: &GroupName) -> Option<&'a mut dyn TableLike> {
+fn group_table<'a>(
+    document: &'a mut DocumentMut,
+    group: &GroupName,
+) -> Option<&'a mut dyn TableLike> {
     let groups = document.entry("groups").or_insert_with(|| {
         let mut groups = Table::new();
         groups.set_implicit(true); // only [groups.web] is written
@@ -104,7 +107,7 @@ fn change_group(
     port: u16,
     change: impl FnOnce(&mut dyn TableLike),
 ) {
-    let Some(table) = table_of(document, group) else { return };
+    let Some(table) = group_table(document, group) else { return };
     change(table);
     let vars = table
         .entry("vars")
@@ -136,7 +139,7 @@ fn put_unit(table: &mut dyn TableLike, unit: &UnitConfig, workers: &[String]) {
 ///
 /// # Errors
 /// The text is not TOML.
-pub fn only_group(text: &str, group: &GroupName) -> Result<Option<String>, TomlError> {
+pub fn extract_group(text: &str, group: &GroupName) -> Result<Option<String>, TomlError> {
     let document: DocumentMut = text.parse()?;
     if document.get("groups").and_then(|it| it.get(group.as_str())).is_none() {
         return Ok(None);
@@ -150,10 +153,10 @@ pub fn only_group(text: &str, group: &GroupName) -> Result<Option<String>, TomlE
 /// One of the texts is not TOML.
 pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, TomlError> {
     let other: DocumentMut = other.parse()?;
-    let wanted = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
-    changed(text, |document| {
-        if let Some((table, wanted)) = table_of(document, group).zip(wanted) {
-            add_missing(table, wanted);
+    let desired = other.get("groups").and_then(|it| it.get(group.as_str())?.as_table_like());
+    edit_document(text, |document| {
+        if let Some((table, desired)) = group_table(document, group).zip(desired) {
+            add_missing(table, desired);
         }
     })
 }
@@ -162,8 +165,12 @@ pub fn with_keys(text: &str, group: &GroupName, other: &str) -> Result<String, T
 ///
 /// # Errors
 /// The text is not TOML.
-pub fn with_builds(text: &str, group: &GroupName, engine: Engine) -> Result<String, TomlError> {
-    changed(text, |document| {
+pub fn with_builds(
+    text: &str,
+    group: &GroupName,
+    engine: ContainerEngine,
+) -> Result<String, TomlError> {
+    edit_document(text, |document| {
         let builds = document.entry("builds").or_insert_with(|| Item::Table(Table::new()));
         if let Some(builds) = builds.as_table_like_mut() {
             builds.entry(group.as_str()).or_insert_with(|| value(&engine.to_string()));
@@ -171,13 +178,13 @@ pub fn with_builds(text: &str, group: &GroupName, engine: Engine) -> Result<Stri
     })
 }
 
-fn add_missing(table: &mut dyn TableLike, wanted: &dyn TableLike) {
-    for (key, item) in wanted.iter() {
+fn add_missing(table: &mut dyn TableLike, desired: &dyn TableLike) {
+    for (key, item) in desired.iter() {
         // A table remembers its position in the other file, so it is made anew.
         let new = || if item.is_table() { Item::Table(Table::new()) } else { item.clone() };
-        let present = table.entry(key).or_insert_with(new).as_table_like_mut();
-        if let Some((present, wanted)) = present.zip(item.as_table_like()) {
-            add_missing(present, wanted);
+        let existing = table.entry(key).or_insert_with(new).as_table_like_mut();
+        if let Some((existing, desired)) = existing.zip(item.as_table_like()) {
+            add_missing(existing, desired);
         }
     }
 }
@@ -192,8 +199,8 @@ pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, Str
     let values = typed.trim().parse::<Value>().into_iter().chain([typed.into(), list]);
     let with = |mut value: Value| {
         let mut is_set = false;
-        let new = changed(text, |document| {
-            if let Some((table, name)) = place_of(document, key) {
+        let new = edit_document(text, |document| {
+            if let Some((table, name)) = parent_table(document, key) {
                 let item = table.entry(name).or_insert(Item::None);
                 // A comment at the end of the line belongs to the value.
                 *value.decor_mut() =
@@ -213,7 +220,7 @@ pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, Str
 /// The text is not TOML.
 pub fn without_key(text: &str, key: &str) -> Result<Option<String>, TomlError> {
     let mut document: DocumentMut = text.parse()?;
-    let Some((table, name)) = place_of(&mut document, key) else { return Ok(None) };
+    let Some((table, name)) = parent_table(&mut document, key) else { return Ok(None) };
     let above = table.key(name).and_then(|it| it.leaf_decor().prefix()).cloned();
     let Some(removed) = table.remove(name) else { return Ok(None) };
     // The lines above the first key are all the comments at the top of the file.
@@ -223,7 +230,7 @@ pub fn without_key(text: &str, key: &str) -> Result<Option<String>, TomlError> {
 }
 
 /// Returns the table of a key with dots, and its last part. Missing tables are made.
-fn place_of<'a, 'k>(
+fn parent_table<'a, 'k>(
     document: &'a mut DocumentMut,
     key: &'k str,
 ) -> Option<(&'a mut dyn TableLike, &'k str)> {
@@ -263,7 +270,7 @@ pub fn with_balancer(
     backend: &str,
     socket: Option<&Path>,
 ) -> Result<String, TomlError> {
-    changed(text, |document| put_balancer(document, "groups", group, backend, socket))
+    edit_document(text, |document| put_balancer(document, "groups", group, backend, socket))
 }
 
 /// Returns the text of a config file whose node steers nginx for a group.
@@ -271,7 +278,7 @@ pub fn with_balancer(
 /// # Errors
 /// The text is not TOML.
 pub fn with_nginx(text: &str, group: &GroupName) -> Result<String, TomlError> {
-    changed(text, |document| put_balancer(document, "nginx", group, group.as_str(), None))
+    edit_document(text, |document| put_balancer(document, "nginx", group, group.as_str(), None))
 }
 
 /// Returns the text of a config file in which the list or the table at `key` lacks a group. One that is then empty goes.
@@ -280,7 +287,7 @@ pub fn with_nginx(text: &str, group: &GroupName) -> Result<String, TomlError> {
 /// The text is not TOML.
 pub fn without_entry(text: &str, key: &str, group: &GroupName) -> Result<String, TomlError> {
     let mut document: DocumentMut = text.parse()?;
-    let Some(item) = place_of(&mut document, key).and_then(|(table, name)| table.get_mut(name))
+    let Some(item) = parent_table(&mut document, key).and_then(|(table, name)| table.get_mut(name))
     else {
         return Ok(text.to_owned());
     };
@@ -310,15 +317,15 @@ fn put_balancer(
     }
     let groups = balancer.entry(key).or_insert_with(|| Item::Value(Value::Array(Array::new())));
     let Some(groups) = groups.as_array_mut() else { return };
-    let is_of_group = |entry: &Value| {
+    let belongs_to_group = |entry: &Value| {
         let entry = entry.as_str().unwrap_or_default();
         entry.split('=').next() == Some(group.as_str())
     };
-    let wanted =
+    let desired =
         if backend == group.as_str() { backend.to_owned() } else { format!("{group}={backend}") };
-    if !groups.iter().any(|entry| entry.as_str() == Some(&wanted)) {
-        groups.retain(|entry| !is_of_group(entry));
-        groups.push(wanted);
+    if !groups.iter().any(|entry| entry.as_str() == Some(&desired)) {
+        groups.retain(|entry| !belongs_to_group(entry));
+        groups.push(desired);
     }
 }
 
@@ -345,17 +352,17 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_another_file_are_added_for_one_group_and_change_no_value() {
+    fn with_keys_adds_only_the_missing_keys_of_one_group() {
         let web: GroupName = "web".parse().unwrap();
         let other = "name = 'evil'\n[groups.web]\nuser = 'a'\nvars = { port = '1', b = '2' }\n[groups.web.container]\nengine = 'docker'\n[groups.api]\n";
         let own = "# mine\n[groups.web]\nvars = { port = '80' }\n[balancer]\n";
         let both = with_keys(own, &web, other).unwrap();
-        let wanted = "[balancer]\n[groups.web]\nuser = 'a'\nvars = { port = '80', b = '2' }\ncontainer.engine = 'docker'";
-        assert_eq!(both.parse::<toml::Table>(), wanted.parse(), "{both}");
+        let desired = "[balancer]\n[groups.web]\nuser = 'a'\nvars = { port = '80', b = '2' }\ncontainer.engine = 'docker'";
+        assert_eq!(both.parse::<toml::Table>(), desired.parse(), "{both}");
         assert!(both.starts_with("# mine\n"));
         assert_eq!(with_keys(&both, &web, other).unwrap(), both);
-        assert!(only_group(other, &web).unwrap().unwrap().starts_with("[groups.web]\nuser"));
-        assert_eq!(only_group("", &web).unwrap(), None);
+        assert!(extract_group(other, &web).unwrap().unwrap().starts_with("[groups.web]\nuser"));
+        assert_eq!(extract_group("", &web).unwrap(), None);
     }
 
     #[test]

@@ -3,11 +3,11 @@
 use core::fmt;
 use std::path::PathBuf;
 
-use crate::config::table::KEYS;
+use crate::config::key_table::KEYS;
 
 /// Source of a setting. A later variant overrides an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum SettingSource {
     /// Default value.
     Default,
     /// The config file, at this line (from 1).
@@ -18,7 +18,7 @@ pub enum Source {
     Flag(String),
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for SettingSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
@@ -44,7 +44,7 @@ pub enum ConfigError {
     #[error("{at}: {message}")]
     Syntax {
         /// The line where reading stopped.
-        at: Source,
+        at: SettingSource,
         /// Message of the parser.
         message: String,
     },
@@ -52,7 +52,7 @@ pub enum ConfigError {
     #[error("{at}: unknown key \"{key}\"{}", hint(*nearest))]
     UnknownKey {
         /// Place of the key.
-        at: Source,
+        at: SettingSource,
         /// Key as written, with the tables that it is in.
         key: String,
         /// Most similar known key.
@@ -62,7 +62,7 @@ pub enum ConfigError {
     #[error("{at}: {key} is {found}, and must be {expected}")]
     Type {
         /// Place of the value.
-        at: Source,
+        at: SettingSource,
         /// The key.
         key: String,
         /// Expected type, with an example.
@@ -74,7 +74,7 @@ pub enum ConfigError {
     #[error("{at}: {key}: {why}")]
     Value {
         /// Place of the value.
-        at: Source,
+        at: SettingSource,
         /// The key.
         key: String,
         /// Explanation of the mistake, with a value that would work.

@@ -5,32 +5,32 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::{GateName, GroupName};
 use baton_base::text::nearest;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::config::container::{self, ContainerConfig};
-use crate::config::error::{ConfigError, Source};
-use crate::config::gate::{self, GateConfig, GateSettings};
-use crate::config::group::{self, GroupSettings};
+use crate::config::error::{ConfigError, SettingSource};
+use crate::config::gate::{self, GateConfig, RawGateConfig};
+use crate::config::group::{self, RawGroupConfig};
 use crate::config::hooks::{self, Hook, HooksConfig};
+use crate::config::key_table::{self, KEYS, ValueType};
 use crate::config::layers::{Layers, Value};
-use crate::config::notification::{self, NotificationConfig, NotificationSettings, WebhookFormat};
-use crate::config::table::{self, KEYS, Shape};
+use crate::config::notification::{self, NotificationConfig, RawNotificationConfig, WebhookFormat};
 use crate::config::unit;
 
 /// Largest accepted config file in bytes. A file with a thousand groups is smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-type Groups = BTreeMap<GroupName, GroupSettings>;
+type Groups = BTreeMap<GroupName, RawGroupConfig>;
 type Notifications = BTreeMap<String, NotificationConfig>;
 type Gates = BTreeMap<GateName, GateConfig>;
 
 /// Tables of the file whose names the administrator chooses.
 #[derive(Default)]
-pub(super) struct Tables {
+pub(super) struct NamedTables {
     pub(super) groups: Groups,
-    pub(super) builds: BTreeMap<GroupName, Engine>,
+    pub(super) builds: BTreeMap<GroupName, ContainerEngine>,
     pub(super) gates: Gates,
     pub(super) notifications: Notifications,
 }
@@ -40,71 +40,77 @@ pub(super) struct Tables {
 /// # Errors
 /// The file cannot be read, is too large, or has a value that is not in UTF-8.
 pub fn read(path: &Path) -> std::io::Result<String> {
-    baton_files::saved::read_toml(path, FILE_BYTES_MAX)
+    baton_files::text_file::read_toml(path, FILE_BYTES_MAX)
 }
 
 /// Applies the file over the defaults, and returns its other tables.
-pub(super) fn lay(path: &Path, layers: &mut Layers) -> Result<Tables, ConfigError> {
+pub(super) fn apply(path: &Path, layers: &mut Layers) -> Result<NamedTables, ConfigError> {
     let text = read(path).map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-    let source = Text { path: path.to_owned(), text: &text };
-    let root = DeTable::parse(&text).map_err(|error| source.syntax(&error))?;
-    let mut tables = Tables::default();
+    let parser = Parser { path: path.to_owned(), text: &text };
+    let root = DeTable::parse(&text).map_err(|error| parser.syntax_error(&error))?;
+    let mut tables = NamedTables::default();
     for (name, value) in root.get_ref() {
-        match (name.get_ref().as_ref(), table::find(name.get_ref())) {
-            ("groups", _) => tables.groups = source.groups(value)?,
-            ("builds", _) => tables.builds = source.builds(value)?,
-            ("gates", _) => tables.gates = source.gates(value)?,
-            ("notifications", _) => tables.notifications = source.notifications(value)?,
+        match (name.get_ref().as_ref(), key_table::find(name.get_ref())) {
+            ("groups", _) => tables.groups = parser.groups(value)?,
+            ("builds", _) => tables.builds = parser.builds(value)?,
+            ("gates", _) => tables.gates = parser.gates(value)?,
+            ("notifications", _) => tables.notifications = parser.notifications(value)?,
             (_, Some(key)) => {
-                let read = source.value(key.name, key.shape, value)?;
-                layers.set(key, read, source.at(value));
+                let read = parser.value(key.name, key.value_type, value)?;
+                layers.set(key, read, parser.location(value));
             }
-            (word, None) if table::is_table(word) => source.lay_table(word, value, layers)?,
-            (word, None) => {
+            (key_name, None) if key_table::is_table(key_name) => {
+                parser.apply_table(key_name, value, layers)?
+            }
+            (key_name, None) => {
                 let known: Vec<_> = KEYS
                     .iter()
                     .map(|key| key.name)
                     .chain(["groups", "builds", "gates", "notifications"])
                     .collect();
-                return Err(source.unknown(name, word.to_owned(), nearest(word, &known)));
+                return Err(parser.unknown_key(
+                    name,
+                    key_name.to_owned(),
+                    nearest(key_name, &known),
+                ));
             }
         }
     }
     Ok(tables)
 }
 
-struct Text<'a> {
+struct Parser<'a> {
     path: PathBuf,
     text: &'a str,
 }
 
-impl Text<'_> {
-    fn line(&self, offset: usize) -> Source {
+impl Parser<'_> {
+    fn line(&self, offset: usize) -> SettingSource {
         let before = self.text.as_bytes().iter().take(offset);
         let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        Source::File(self.path.clone(), line)
+        SettingSource::File(self.path.clone(), line)
     }
 
-    fn at<T>(&self, spanned: &Spanned<T>) -> Source {
+    fn location<T>(&self, spanned: &Spanned<T>) -> SettingSource {
         self.line(spanned.span().start)
     }
 
-    fn syntax(&self, error: &toml::de::Error) -> ConfigError {
+    fn syntax_error(&self, error: &toml::de::Error) -> ConfigError {
         let at = self.line(error.span().map_or(0, |span| span.start));
         // The error's full text would quote the line, which may hold a token.
         ConfigError::Syntax { at, message: error.message().replace('\n', ", ") }
     }
 
-    fn unknown<T>(
+    fn unknown_key<T>(
         &self,
         at: &Spanned<T>,
         key: String,
         nearest: Option<&'static str>,
     ) -> ConfigError {
-        ConfigError::UnknownKey { at: self.at(at), key, nearest }
+        ConfigError::UnknownKey { at: self.location(at), key, nearest }
     }
 
-    fn wrong(
+    fn type_error(
         &self,
         key: &str,
         value: &Spanned<DeValue<'_>>,
@@ -118,26 +124,26 @@ impl Text<'_> {
             DeValue::Table(_) => "a table".to_owned(),
             other => format!("a {}", other.type_str()),
         };
-        ConfigError::Type { at: self.at(value), key: key.to_owned(), expected, found }
+        ConfigError::Type { at: self.location(value), key: key.to_owned(), expected, found }
     }
 
     fn value(
         &self,
         key: &str,
-        shape: Shape,
+        shape: ValueType,
         value: &Spanned<DeValue<'_>>,
     ) -> Result<Value, ConfigError> {
         match (shape, value.get_ref()) {
-            (Shape::Text, DeValue::String(text)) => Ok(Value::Text(text.to_string())),
-            (Shape::Switch, DeValue::Boolean(is)) => Ok(Value::Switch(*is)),
-            (Shape::List, DeValue::Array(items)) => {
+            (ValueType::Text, DeValue::String(text)) => Ok(Value::Text(text.to_string())),
+            (ValueType::Switch, DeValue::Boolean(is)) => Ok(Value::Switch(*is)),
+            (ValueType::List, DeValue::Array(items)) => {
                 let texts = items.iter().map(|item| {
                     let text = item.get_ref().as_str().map(str::to_owned);
-                    text.ok_or_else(|| self.wrong(key, item, shape.expected()))
+                    text.ok_or_else(|| self.type_error(key, item, shape.expected()))
                 });
                 texts.collect::<Result<_, _>>().map(Value::List)
             }
-            _ => Err(self.wrong(key, value, shape.expected())),
+            _ => Err(self.type_error(key, value, shape.expected())),
         }
     }
 
@@ -147,23 +153,23 @@ impl Text<'_> {
         value: &'v Spanned<DeValue<'i>>,
         expected: &'static str,
     ) -> Result<&'v DeTable<'i>, ConfigError> {
-        value.get_ref().as_table().ok_or_else(|| self.wrong(key, value, expected))
+        value.get_ref().as_table().ok_or_else(|| self.type_error(key, value, expected))
     }
 
     /// Reads the keys of a table such as `[balancer]`.
-    fn lay_table(
+    fn apply_table(
         &self,
         table: &str,
         value: &Spanned<DeValue<'_>>,
         layers: &mut Layers,
     ) -> Result<(), ConfigError> {
         for (name, value) in self.table(table, value, "a table of keys")? {
-            let word = format!("{table}.{}", name.get_ref());
-            let Some(key) = table::find(&word) else {
+            let key_name = format!("{table}.{}", name.get_ref());
+            let Some(key) = key_table::find(&key_name) else {
                 let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
-                return Err(self.unknown(name, word.clone(), nearest(&word, &known)));
+                return Err(self.unknown_key(name, key_name.clone(), nearest(&key_name, &known)));
             };
-            layers.set(key, self.value(key.name, key.shape, value)?, self.at(value));
+            layers.set(key, self.value(key.name, key.value_type, value)?, self.location(value));
         }
         Ok(())
     }
@@ -173,7 +179,7 @@ impl Text<'_> {
         for (name, value) in self.table("groups", value, "tables such as [groups.web]")? {
             let key = format!("groups.{}", name.get_ref());
             let group: GroupName = name.get_ref().parse().map_err(|error| ConfigError::Value {
-                at: self.at(name),
+                at: self.location(name),
                 key: key.clone(),
                 why: format!("{error}"),
             })?;
@@ -182,75 +188,91 @@ impl Text<'_> {
         Ok(groups)
     }
 
-    fn group(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<GroupSettings, ConfigError> {
-        let mut group = GroupSettings::default();
+    fn group(
+        &self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<RawGroupConfig, ConfigError> {
+        let mut group = RawGroupConfig::default();
         let environment = &mut group.environment;
         for (name, value) in self.table(key, value, "a table such as [groups.web]")? {
-            let word = name.get_ref().as_ref();
-            let key = format!("{key}.{word}");
-            match word {
+            let key_name = name.get_ref().as_ref();
+            let key = format!("{key}.{key_name}");
+            match key_name {
                 "vars" => {
-                    group.vars = self.texts(&key, value)?;
+                    group.vars = self.string_table(&key, value)?;
                     if let Some(port) = group.vars.get_mut("port") {
-                        let wrong = |why| ConfigError::Value {
-                            at: self.at(value),
+                        let invalid = |reason| ConfigError::Value {
+                            at: self.location(value),
                             key: format!("{key}.port"),
-                            why,
+                            why: reason,
                         };
-                        *port = group::port_variable(port).map_err(wrong)?;
+                        *port = group::parse_port_variable(port).map_err(invalid)?;
                     }
                 }
-                "unit" => group.units.insert(0, self.parsed(&key, value, unit::unit_name)?),
-                "units" => group.units.extend(self.parsed_list(&key, value, unit::unit_name)?),
-                "together" => group.together = self.parsed_list(&key, value, unit::unit_name)?,
+                "unit" => group.units.insert(0, self.parse(&key, value, unit::parse_unit_name)?),
+                "units" => {
+                    group.units.extend(self.parse_list(&key, value, unit::parse_unit_name)?)
+                }
+                "together" => {
+                    group.together = self.parse_list(&key, value, unit::parse_unit_name)?
+                }
                 "show_release" => {
-                    let switch = self.value(&key, Shape::Switch, value)?;
+                    let switch = self.value(&key, ValueType::Switch, value)?;
                     group.show_release = Some(matches!(switch, Value::Switch(true)));
                 }
-                "converted" => group.converted = Some(self.parsed(&key, value, unit::file)?),
+                "converted" => {
+                    group.converted = Some(self.parse(&key, value, unit::parse_file_path)?)
+                }
                 "container" => group.container = Some(self.container(&key, value)?),
-                "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
-                "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,
-                "reload" => group.reload = self.parsed_list(&key, value, unit::unit_name)?,
-                "site" => group.site = Some(self.parsed(&key, value, str::parse)?),
-                "user" => group.user = Some(self.parsed(&key, value, unit::user)?),
-                "env_file" => environment.file = Some(self.parsed(&key, value, unit::file)?),
+                "directory" => {
+                    group.directory = Some(self.parse(&key, value, unit::parse_directory)?)
+                }
+                "persist" => {
+                    group.persist = self.parse_list(&key, value, unit::parse_persist_path)?
+                }
+                "reload" => group.reload = self.parse_list(&key, value, unit::parse_unit_name)?,
+                "site" => group.site = Some(self.parse(&key, value, str::parse)?),
+                "user" => group.user = Some(self.parse(&key, value, unit::parse_user)?),
+                "env_file" => {
+                    environment.file = Some(self.parse(&key, value, unit::parse_file_path)?)
+                }
                 "env_command" => {
-                    environment.command = self.parsed_list(&key, value, |it| Ok(it.to_owned()))?
+                    environment.command = self.parse_list(&key, value, |it| Ok(it.to_owned()))?
                 }
                 "group_env" => {
-                    let switch = self.value(&key, Shape::Switch, value)?;
+                    let switch = self.value(&key, ValueType::Switch, value)?;
                     group.group_env = Some(matches!(switch, Value::Switch(true)));
                 }
                 "credentials" => environment.credentials = self.credentials(&key, value)?,
                 "hooks" => group.hooks = self.hooks(&key, value)?,
                 "port_owner" => {
-                    group.port_owner = Some(self.parsed(&key, value, group::port_owner)?)
+                    group.port_owner = Some(self.parse(&key, value, group::parse_port_owner)?)
                 }
                 "second_port" => group.second_port = Some(self.port(&key, value)?),
                 "socket" => {
                     group.socket =
-                        matches!(self.value(&key, Shape::Switch, value)?, Value::Switch(true))
+                        matches!(self.value(&key, ValueType::Switch, value)?, Value::Switch(true))
                 }
-                _ if table::find(word).is_some() => {
-                    let why =
+                _ if key_table::find(key_name).is_some() => {
+                    let reason =
                         "this is a key of the server. Move it above the first [table] of the file"
                             .to_owned();
-                    return Err(ConfigError::Value { at: self.at(name), key, why });
+                    return Err(ConfigError::Value { at: self.location(name), key, why: reason });
                 }
                 // The likely mistake is a variable outside the `vars` table.
                 _ => {
-                    let known = nearest(word, &group::KEYS);
-                    return Err(self.unknown(name, key, known.or(Some("vars"))));
+                    let known = nearest(key_name, &group::KEYS);
+                    return Err(self.unknown_key(name, key, known.or(Some("vars"))));
                 }
             }
         }
-        let wrong = |why: &str| ConfigError::Value {
-            at: self.at(value),
+        let invalid = |reason: &str| ConfigError::Value {
+            at: self.location(value),
             key: key.to_owned(),
-            why: why.to_owned(),
+            why: reason.to_owned(),
         };
-        group.check().map_err(wrong)?;
+        group.check().map_err(invalid)?;
         Ok(group)
     }
 
@@ -261,20 +283,20 @@ impl Text<'_> {
     ) -> Result<ContainerConfig, ConfigError> {
         let table = self.table(key, value, "a table such as [groups.web.container]")?;
         let engine = table.get("engine").ok_or_else(|| ConfigError::Value {
-            at: self.at(value),
+            at: self.location(value),
             key: key.to_owned(),
             why: "name the engine: engine = \"docker\", or \"podman\"".to_owned(),
         })?;
         let mut config =
-            ContainerConfig::new(self.parsed(&format!("{key}.engine"), engine, str::parse)?);
+            ContainerConfig::new(self.parse(&format!("{key}.engine"), engine, str::parse)?);
         for (name, value) in table {
-            let word = name.get_ref().as_ref();
-            let key = format!("{key}.{word}");
-            let text = || self.parsed(&key, value, |it| Ok(Some(it.to_owned())));
-            let list = || self.parsed_list(&key, value, |it| Ok(it.to_owned()));
-            match word {
+            let key_name = name.get_ref().as_ref();
+            let key = format!("{key}.{key_name}");
+            let text = || self.parse(&key, value, |it| Ok(Some(it.to_owned())));
+            let list = || self.parse_list(&key, value, |it| Ok(it.to_owned()));
+            match key_name {
                 "engine" => {}
-                "name" => config.name = Some(self.parsed(&key, value, container::name)?),
+                "name" => config.name = Some(self.parse(&key, value, container::parse_name)?),
                 "network" => config.network = text()?,
                 "ip" => config.ip = text()?,
                 "aliases" => config.aliases = list()?,
@@ -284,9 +306,9 @@ impl Text<'_> {
                 "memory" => config.memory = text()?,
                 "cpus" => config.cpus = text()?,
                 "arguments" => {
-                    config.arguments = self.parsed_list(&key, value, container::argument)?
+                    config.arguments = self.parse_list(&key, value, container::parse_argument)?
                 }
-                _ => return Err(self.unknown(name, key, nearest(word, &container::KEYS))),
+                _ => return Err(self.unknown_key(name, key, nearest(key_name, &container::KEYS))),
             }
         }
         Ok(config)
@@ -295,24 +317,24 @@ impl Text<'_> {
     fn hooks(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<HooksConfig, ConfigError> {
         let mut hooks = HooksConfig::default();
         for (name, value) in self.table(key, value, "a table such as [groups.web.hooks]")? {
-            let word = name.get_ref().as_ref();
-            let key = format!("{key}.{word}");
-            match Hook::named(word) {
+            let key_name = name.get_ref().as_ref();
+            let key = format!("{key}.{key_name}");
+            match Hook::from_key(key_name) {
                 Some(_) if value.get_ref().as_array().is_none() => {
-                    return Err(self.wrong(
+                    return Err(self.type_error(
                         &key,
                         value,
                         "a program and its arguments, such as [\"ssh\", \"lb1\"]",
                     ));
                 }
                 Some(hook) => {
-                    let words = self.parsed_list(&key, value, |it| Ok(it.to_owned()))?;
-                    hooks.commands.insert(hook, words);
+                    let args = self.parse_list(&key, value, |it| Ok(it.to_owned()))?;
+                    hooks.commands.insert(hook, args);
                 }
-                None if word == "timeout" => {
-                    hooks.timeout = self.parsed(&key, value, gate::time)?
+                None if key_name == "timeout" => {
+                    hooks.timeout = self.parse(&key, value, gate::parse_duration)?
                 }
-                None => return Err(self.unknown(name, key, nearest(word, &hooks::KEYS))),
+                None => return Err(self.unknown_key(name, key, nearest(key_name, &hooks::KEYS))),
             }
         }
         Ok(hooks)
@@ -321,15 +343,20 @@ impl Text<'_> {
     fn builds(
         &self,
         value: &Spanned<DeValue<'_>>,
-    ) -> Result<BTreeMap<GroupName, Engine>, ConfigError> {
+    ) -> Result<BTreeMap<GroupName, ContainerEngine>, ConfigError> {
         let mut builds = BTreeMap::new();
         for (name, value) in
             self.table("builds", value, "a table with lines such as web = \"docker\"")?
         {
             let key = format!("builds.{}", name.get_ref());
-            let wrong = |why| ConfigError::Value { at: self.at(name), key: key.clone(), why };
-            let group = name.get_ref().parse::<GroupName>().map_err(|it| wrong(it.to_string()))?;
-            builds.insert(group, self.parsed(&key, value, str::parse)?);
+            let invalid = |reason| ConfigError::Value {
+                at: self.location(name),
+                key: key.clone(),
+                why: reason,
+            };
+            let group =
+                name.get_ref().parse::<GroupName>().map_err(|it| invalid(it.to_string()))?;
+            builds.insert(group, self.parse(&key, value, str::parse)?);
         }
         Ok(builds)
     }
@@ -338,11 +365,15 @@ impl Text<'_> {
         let mut gates = Gates::new();
         for (name, value) in self.table("gates", value, "tables such as [gates.errors]")? {
             let key = format!("gates.{}", name.get_ref());
-            let wrong = |why| ConfigError::Value { at: self.at(name), key: key.clone(), why };
+            let invalid = |reason| ConfigError::Value {
+                at: self.location(name),
+                key: key.clone(),
+                why: reason,
+            };
             let gate = name.get_ref().parse::<GateName>();
-            let gate = gate.map_err(|error| wrong(error.to_string()))?;
+            let gate = gate.map_err(|error| invalid(error.to_string()))?;
             if gate.is_approval() || gate.is_none() {
-                return Err(wrong(format!("{gate} has a meaning of its own: use another name")));
+                return Err(invalid(format!("{gate} has a meaning of its own: use another name")));
             }
             gates.insert(gate, self.gate(&key, value)?);
         }
@@ -350,27 +381,28 @@ impl Text<'_> {
     }
 
     fn gate(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<GateConfig, ConfigError> {
-        let mut gate = GateSettings::default();
+        let mut gate = RawGateConfig::default();
         let text = |text: &str| Ok(text.to_owned());
         for (name, value) in self.table(key, value, "a table such as [gates.errors]")? {
-            let word = name.get_ref().as_ref();
-            let key = format!("{key}.{word}");
-            match word {
-                "prometheus" => gate.prometheus = Some(self.parsed(&key, value, gate::address)?),
-                "query" => gate.query = Some(self.parsed(&key, value, text)?),
-                "pass" => gate.pass = Some(self.parsed(&key, value, str::parse)?),
-                "fail" => gate.fail = Some(self.parsed(&key, value, str::parse)?),
-                "requests" => gate.requests = Some(self.parsed(&key, value, text)?),
+            let key_name = name.get_ref().as_ref();
+            let key = format!("{key}.{key_name}");
+            match key_name {
+                "prometheus" => gate.prometheus = Some(self.parse(&key, value, gate::parse_url)?),
+                "query" => gate.query = Some(self.parse(&key, value, text)?),
+                "pass" => gate.pass = Some(self.parse(&key, value, str::parse)?),
+                "fail" => gate.fail = Some(self.parse(&key, value, str::parse)?),
+                "requests" => gate.requests = Some(self.parse(&key, value, text)?),
                 "min_requests" => gate.min_requests = Some(self.count(&key, value)?),
-                "command" => gate.command = self.parsed_list(&key, value, text)?,
-                "http" => gate.http = Some(self.parsed(&key, value, gate::address)?),
-                "timeout" => gate.timeout = Some(self.parsed(&key, value, gate::time)?),
-                _ => return Err(self.unknown(name, key, nearest(word, &gate::KEYS))),
+                "command" => gate.command = self.parse_list(&key, value, text)?,
+                "http" => gate.http = Some(self.parse(&key, value, gate::parse_url)?),
+                "timeout" => gate.timeout = Some(self.parse(&key, value, gate::parse_duration)?),
+                _ => return Err(self.unknown_key(name, key, nearest(key_name, &gate::KEYS))),
             }
         }
-        let at = self.at(value);
-        let wrong = |why: &str| ConfigError::Value { at, key: key.to_owned(), why: why.to_owned() };
-        gate.resolve().map_err(wrong)
+        let at = self.location(value);
+        let invalid =
+            |reason: &str| ConfigError::Value { at, key: key.to_owned(), why: reason.to_owned() };
+        gate.resolve().map_err(invalid)
     }
 
     fn notifications(&self, value: &Spanned<DeValue<'_>>) -> Result<Notifications, ConfigError> {
@@ -388,35 +420,55 @@ impl Text<'_> {
         key: &str,
         value: &Spanned<DeValue<'_>>,
     ) -> Result<NotificationConfig, ConfigError> {
-        let mut it = NotificationSettings::default();
+        let mut settings = RawNotificationConfig::default();
         let text = |text: &str| Ok(text.to_owned());
         for (name, value) in self.table(key, value, "a table such as [notifications.chat]")? {
-            let word = name.get_ref().as_ref();
-            let key = format!("{key}.{word}");
-            let address = || self.parsed(&key, value, notification::webhook);
-            match word {
-                "webhook" => it.webhooks.push((WebhookFormat::Event, address()?)),
-                "slack" => it.webhooks.push((WebhookFormat::Slack, address()?)),
-                "teams" => it.webhooks.push((WebhookFormat::Teams, address()?)),
-                "headers" => it.headers = self.parsed_list(&key, value, notification::header)?,
-                "email" if value.get_ref().is_str() => {
-                    it.email.push(self.parsed(&key, value, notification::mailbox)?)
+            let key_name = name.get_ref().as_ref();
+            let key = format!("{key}.{key_name}");
+            let address = || self.parse(&key, value, notification::parse_webhook);
+            match key_name {
+                "webhook" => settings.webhooks.push((WebhookFormat::Event, address()?)),
+                "slack" => settings.webhooks.push((WebhookFormat::Slack, address()?)),
+                "teams" => settings.webhooks.push((WebhookFormat::Teams, address()?)),
+                "headers" => {
+                    settings.headers = self.parse_list(&key, value, notification::parse_header)?
                 }
-                "email" => it.email = self.parsed_list(&key, value, notification::mailbox)?,
-                "from" => it.from = Some(self.parsed(&key, value, notification::mailbox)?),
-                "smtp" => it.smtp = Some(self.parsed(&key, value, notification::mail_server)?),
-                "user" => it.user = Some(self.parsed(&key, value, text)?),
-                "password_file" => it.password_file = Some(self.parsed(&key, value, unit::file)?),
-                "command" => it.command = self.parsed_list(&key, value, text)?,
-                "events" => it.events = Some(self.parsed_list(&key, value, notification::kinds)?),
-                _ => return Err(self.unknown(name, key, nearest(word, &notification::KEYS))),
+                "email" if value.get_ref().is_str() => settings.email.push(self.parse(
+                    &key,
+                    value,
+                    notification::parse_email_address,
+                )?),
+                "email" => {
+                    settings.email =
+                        self.parse_list(&key, value, notification::parse_email_address)?
+                }
+                "from" => {
+                    settings.from =
+                        Some(self.parse(&key, value, notification::parse_email_address)?)
+                }
+                "smtp" => {
+                    settings.smtp =
+                        Some(self.parse(&key, value, notification::parse_mail_server)?)
+                }
+                "user" => settings.user = Some(self.parse(&key, value, text)?),
+                "password_file" => {
+                    settings.password_file = Some(self.parse(&key, value, unit::parse_file_path)?)
+                }
+                "command" => settings.command = self.parse_list(&key, value, text)?,
+                "events" => {
+                    settings.events =
+                        Some(self.parse_list(&key, value, notification::parse_event_kinds)?)
+                }
+                _ => {
+                    return Err(self.unknown_key(name, key, nearest(key_name, &notification::KEYS)));
+                }
             }
         }
-        let at = self.at(value);
-        it.resolve().map_err(|why| ConfigError::Value {
+        let at = self.location(value);
+        settings.resolve().map_err(|reason| ConfigError::Value {
             at,
             key: key.to_owned(),
-            why: why.to_owned(),
+            why: reason.to_owned(),
         })
     }
 
@@ -428,7 +480,7 @@ impl Text<'_> {
         };
         let number = number.and_then(|text| text.parse::<u32>().ok());
         let number = number.filter(|number| *number > 0).map(f64::from);
-        number.ok_or_else(|| self.wrong(key, value, "a number of at least 1, such as 100"))
+        number.ok_or_else(|| self.type_error(key, value, "a number of at least 1, such as 100"))
     }
 
     /// Reads a port. People also write it in quotes, as in `vars`.
@@ -438,7 +490,7 @@ impl Text<'_> {
             other => other.as_str(),
         };
         let port = text.and_then(|text| text.parse().ok()).filter(|port| *port > 0);
-        port.ok_or_else(|| self.wrong(key, value, "a port, such as 8001"))
+        port.ok_or_else(|| self.type_error(key, value, "a port, such as 8001"))
     }
 
     fn credentials(
@@ -446,28 +498,33 @@ impl Text<'_> {
         key: &str,
         value: &Spanned<DeValue<'_>>,
     ) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
-        let read =
-            |(name, path): (String, String)| Ok((unit::credential(&name)?, unit::file(&path)?));
-        let wrong = |why| ConfigError::Value { at: self.at(value), key: key.to_owned(), why };
-        self.texts(key, value)?.into_iter().map(|it| read(it).map_err(wrong)).collect()
+        let read = |(name, path): (String, String)| {
+            Ok((unit::parse_credential_name(&name)?, unit::parse_file_path(&path)?))
+        };
+        let invalid = |reason| ConfigError::Value {
+            at: self.location(value),
+            key: key.to_owned(),
+            why: reason,
+        };
+        self.string_table(key, value)?.into_iter().map(|it| read(it).map_err(invalid)).collect()
     }
 
-    fn parsed<T>(
+    fn parse<T>(
         &self,
         key: &str,
         value: &Spanned<DeValue<'_>>,
         parse: fn(&str) -> Result<T, String>,
     ) -> Result<T, ConfigError> {
         let text = value.get_ref().as_str();
-        let text = text.ok_or_else(|| self.wrong(key, value, Shape::Text.expected()))?;
-        parse(text).map_err(|why| ConfigError::Value {
-            at: self.at(value),
+        let text = text.ok_or_else(|| self.type_error(key, value, ValueType::Text.expected()))?;
+        parse(text).map_err(|reason| ConfigError::Value {
+            at: self.location(value),
             key: key.to_owned(),
-            why,
+            why: reason,
         })
     }
 
-    fn parsed_list<T>(
+    fn parse_list<T>(
         &self,
         key: &str,
         value: &Spanned<DeValue<'_>>,
@@ -483,13 +540,13 @@ impl Text<'_> {
                 }
                 _ => "a list of texts, such as [\"first\", \"second\"]",
             };
-            return Err(self.wrong(key, value, expected));
+            return Err(self.type_error(key, value, expected));
         };
-        items.iter().map(|item| self.parsed(key, item, parse)).collect()
+        items.iter().map(|item| self.parse(key, item, parse)).collect()
     }
 
     /// Reads a table of texts.
-    fn texts(
+    fn string_table(
         &self,
         key: &str,
         value: &Spanned<DeValue<'_>>,
@@ -503,7 +560,7 @@ impl Text<'_> {
                 DeValue::Boolean(switch) => switch.to_string(),
                 // 1.10 is not the text "1.1".
                 _ => {
-                    return Err(self.wrong(
+                    return Err(self.type_error(
                         &format!("{key}.{name}"),
                         value,
                         "a text in quotes, such as \"8080\"",

@@ -35,9 +35,9 @@ pub struct PrometheusCheck {
     /// Query for one number, which says how good the release is.
     pub query: String,
     /// Condition under which the release passes.
-    pub pass: Condition,
+    pub pass: Threshold,
     /// Condition under which the release fails.
-    pub fail: Condition,
+    pub fail: Threshold,
     /// Query for the number of requests to a set of servers.
     pub requests: String,
     /// Number of requests that both the updated servers and the others must have had.
@@ -46,7 +46,7 @@ pub struct PrometheusCheck {
 
 /// Condition for a number, such as `< 0.01`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Condition {
+pub struct Threshold {
     comparison: Comparison,
     limit: f64,
 }
@@ -68,9 +68,9 @@ impl Comparison {
     ];
 }
 
-impl Condition {
+impl Threshold {
     /// Returns whether the condition holds for `number`.
-    pub fn holds(self, number: f64) -> bool {
+    pub fn is_met(self, number: f64) -> bool {
         match self.comparison {
             Comparison::Less => number < self.limit,
             Comparison::LessOrEqual => number <= self.limit,
@@ -80,7 +80,7 @@ impl Condition {
     }
 }
 
-impl FromStr for Condition {
+impl FromStr for Threshold {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -95,7 +95,7 @@ impl FromStr for Condition {
     }
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for Threshold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = Comparison::ALL.into_iter().find(|(_, it)| *it == self.comparison);
         write!(f, "{} {}", sign.map_or("", |(sign, _)| sign), self.limit)
@@ -104,11 +104,11 @@ impl fmt::Display for Condition {
 
 /// Keys of `[gates.NAME]`, as they were written.
 #[derive(Default)]
-pub(super) struct GateSettings {
+pub(super) struct RawGateConfig {
     pub(super) prometheus: Option<String>,
     pub(super) query: Option<String>,
-    pub(super) pass: Option<Condition>,
-    pub(super) fail: Option<Condition>,
+    pub(super) pass: Option<Threshold>,
+    pub(super) fail: Option<Threshold>,
     pub(super) requests: Option<String>,
     pub(super) min_requests: Option<f64>,
     pub(super) command: Vec<String>,
@@ -130,22 +130,22 @@ pub(super) const KEYS: [&str; 9] = [
 ];
 
 /// Default time limit of a query or request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Default time limit of a command.
-const COMMAND_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl GateSettings {
+impl RawGateConfig {
     /// Returns the gate.
     ///
     /// # Errors
     /// Keys are missing or contradict each other.
     pub(super) fn resolve(self) -> Result<GateConfig, &'static str> {
-        let of_query = [&self.query, &self.requests].into_iter().any(Option::is_some)
+        let has_query_keys = [&self.query, &self.requests].into_iter().any(Option::is_some)
             || [self.pass, self.fail].into_iter().any(|it| it.is_some())
             || self.min_requests.is_some();
         let missing = "a gate with prometheus also needs query, pass, fail and requests";
-        let (check, within) = match (self.prometheus, self.http, self.command.as_slice()) {
+        let (check, default_timeout) = match (self.prometheus, self.http, self.command.as_slice()) {
             (Some(server), None, []) => {
                 let check = PrometheusCheck {
                     server,
@@ -155,16 +155,16 @@ impl GateSettings {
                     requests: self.requests.ok_or(missing)?,
                     min_requests: self.min_requests.unwrap_or(1.0),
                 };
-                (GateCheck::Prometheus(check), ANSWER_WITHIN)
+                (GateCheck::Prometheus(check), REQUEST_TIMEOUT)
             }
-            (None, ..) if of_query => {
+            (None, ..) if has_query_keys => {
                 return Err("query, pass, fail, requests and min_requests need prometheus");
             }
-            (None, Some(address), []) => (GateCheck::Http(address), ANSWER_WITHIN),
-            (None, None, [_, ..]) => (GateCheck::Command(self.command), COMMAND_WITHIN),
+            (None, Some(address), []) => (GateCheck::Http(address), REQUEST_TIMEOUT),
+            (None, None, [_, ..]) => (GateCheck::Command(self.command), COMMAND_TIMEOUT),
             _ => return Err("a gate has one of prometheus, command and http"),
         };
-        let timeout = self.timeout.unwrap_or(within);
+        let timeout = self.timeout.unwrap_or(default_timeout);
         if timeout.is_zero() || timeout > GATE_TIMEOUT_MAX {
             return Err("timeout must be between 1ms and 1h");
         }
@@ -173,7 +173,7 @@ impl GateSettings {
 }
 
 /// Parses the address of a server.
-pub(super) fn address(text: &str) -> Result<String, String> {
+pub(super) fn parse_url(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     match rest.filter(|rest| !rest.is_empty() && !text.contains(char::is_whitespace)) {
         Some(_) => Ok(text.trim_end_matches('/').to_owned()),
@@ -184,7 +184,7 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 }
 
 /// Parses a time limit.
-pub(super) fn time(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|error| error.to_string())
 }
 
@@ -193,14 +193,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_are_written_as_they_are_read() {
+    fn thresholds_round_trip_through_text() {
         for text in ["< 0.01", "<= 1", "> 5", ">= -2.5"] {
-            assert_eq!(text.parse::<Condition>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<Threshold>().unwrap().to_string(), text);
         }
-        assert!("<0.5".parse::<Condition>().unwrap().holds(0.4));
-        assert!(!">= 1".parse::<Condition>().unwrap().holds(f64::NAN));
+        assert!("<0.5".parse::<Threshold>().unwrap().is_met(0.4));
+        assert!(!">= 1".parse::<Threshold>().unwrap().is_met(f64::NAN));
         for text in ["", "0.01", "= 1", "< x", "< NaN", "> inf"] {
-            assert!(text.parse::<Condition>().is_err(), "{text}");
+            assert!(text.parse::<Threshold>().is_err(), "{text}");
         }
     }
 }

@@ -8,8 +8,8 @@ use baton_rollout::slot::{SideBySide, Slot};
 
 use super::container::ContainerConfig;
 use super::hooks::HooksConfig;
-use super::unit::{Environment, UnitConfig, UnitOrigin, generated_name};
-use crate::site::Site;
+use super::unit::{UnitConfig, UnitEnvironment, UnitOrigin, generated_unit_name};
+use crate::site::SiteKind;
 
 /// Settings of one node for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ pub struct GroupConfig {
     /// Units that are reloaded after a release of files has been switched.
     pub reload: Vec<String>,
     /// Programs that baton has set up to serve the group's files.
-    pub site: Option<Site>,
+    pub site: Option<SiteKind>,
     /// Whether the administrator has chosen the directory. Only `node.toml` can then name paths of `persist`.
-    pub has_own_directory: bool,
+    pub has_custom_directory: bool,
     /// Whether the service gets the variables that the mesh has for the group.
     pub takes_group_env: bool,
     /// Keys of the group's definition in the mesh that this server overrides.
@@ -70,7 +70,7 @@ impl GroupConfig {
     }
 
     /// Returns the paths of the group's `persist` to which this server has not consented, because it has a directory of its own.
-    pub fn unkept(&self) -> Vec<PathBuf> {
+    pub fn ignored_persist_paths(&self) -> Vec<PathBuf> {
         let is_kept = |path: &&PathBuf| {
             self.container.is_some() || self.unit.persist.iter().any(|it| path.starts_with(it))
         };
@@ -79,17 +79,17 @@ impl GroupConfig {
 
     /// Returns the adopted units of the workers.
     pub fn worker_units(&self) -> impl Iterator<Item = UnitConfig> {
-        self.workers.iter().map(|name| self.unit.named(name))
+        self.workers.iter().map(|name| self.unit.with_name(name))
     }
 
     /// Returns the adopted units that restart together with the service.
     pub fn together_units(&self) -> impl Iterator<Item = UnitConfig> {
-        self.together.iter().map(|name| self.unit.named(name))
+        self.together.iter().map(|name| self.unit.with_name(name))
     }
 
     /// Returns the names of the units of all slots, and of the further units that the server names.
     pub fn unit_names(&self) -> Vec<String> {
-        let slots = self.slots().map(|slot| self.unit_of(slot).name);
+        let slots = self.slots().map(|slot| self.slot_unit(slot).name);
         slots.chain(self.workers.clone()).chain(self.together.clone()).collect()
     }
 
@@ -102,7 +102,7 @@ impl GroupConfig {
     /// Returns the unit of the group's own PHP-FPM, if it has one.
     pub fn php_unit(&self) -> Option<UnitConfig> {
         let name = format!("{}:php.service", self.unit.stem());
-        (self.site == Some(Site::Php)).then(|| self.unit.named(&name))
+        (self.site == Some(SiteKind::Php)).then(|| self.unit.with_name(&name))
     }
 
     /// Returns the slots of the service.
@@ -117,7 +117,7 @@ impl GroupConfig {
     }
 
     /// Returns the unit of a slot. Both slots of an adopted service are instances of one template, named by their ports.
-    pub fn unit_of(&self, slot: Slot) -> UnitConfig {
+    pub fn slot_unit(&self, slot: Slot) -> UnitConfig {
         let first = &self.unit.name;
         let name = match (slot, self.second, first.split_once('@')) {
             (Slot::First, ..) | (_, None, _) => first.clone(),
@@ -126,13 +126,13 @@ impl GroupConfig {
             }
             (_, Some(_), None) => format!("{}.service", slot.with_name(&self.unit.stem())),
         };
-        self.unit.named(&name)
+        self.unit.with_name(&name)
     }
 }
 
 /// Keys of `[groups.NAME]`, as they were written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct GroupSettings {
+pub(super) struct RawGroupConfig {
     pub(super) vars: BTreeMap<String, String>,
     /// Unit of the service, and then those of its workers.
     pub(super) units: Vec<String>,
@@ -144,12 +144,12 @@ pub(super) struct GroupSettings {
     pub(super) directory: Option<PathBuf>,
     pub(super) persist: Vec<PathBuf>,
     pub(super) user: Option<String>,
-    pub(super) environment: Environment,
+    pub(super) environment: UnitEnvironment,
     pub(super) hooks: HooksConfig,
     pub(super) second_port: Option<u16>,
     pub(super) socket: bool,
     pub(super) reload: Vec<String>,
-    pub(super) site: Option<Site>,
+    pub(super) site: Option<SiteKind>,
     pub(super) group_env: Option<bool>,
     pub(super) overridden: Vec<&'static str>,
     pub(super) group_persist: Vec<PathBuf>,
@@ -182,7 +182,7 @@ pub(super) const KEYS: [&str; 20] = [
 ];
 
 /// Parses the name of the program that has a group's port.
-pub(super) fn port_owner(text: &str) -> Result<String, String> {
+pub(super) fn parse_port_owner(text: &str) -> Result<String, String> {
     match text.trim() {
         name if name.is_empty() || name.starts_with('/') => {
             Err("must be the name of a program or of its unit, such as \"nginx\"".to_owned())
@@ -191,7 +191,7 @@ pub(super) fn port_owner(text: &str) -> Result<String, String> {
     }
 }
 
-impl GroupSettings {
+impl RawGroupConfig {
     /// Refuses keys that contradict each other, with the reason.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_container()?;
@@ -277,17 +277,17 @@ impl GroupSettings {
     /// Returns the settings with their defaults. A service without a directory of its own finds its files where the
     /// administrator finds them too.
     pub(super) fn resolve(self, group: &GroupName, data_dir: &Path) -> GroupConfig {
-        let own = || baton_files::paths::current_link(data_dir, group);
+        let default_directory = || baton_files::paths::current_link(data_dir, group);
         let second = self.second().unwrap_or_default(); // `check` has refused errors
         let mut units = self.units.into_iter();
         let (name, origin) = match units.next() {
             Some(name) => (name, UnitOrigin::Adopted),
-            None => (generated_name(group), UnitOrigin::Generated { user: self.user }),
+            None => (generated_unit_name(group), UnitOrigin::Generated { user: self.user }),
         };
         let has_own_directory = self.directory.is_some() && !self.has_group_directory;
         let unit = UnitConfig {
             name,
-            directory: self.directory.unwrap_or_else(own),
+            directory: self.directory.unwrap_or_else(default_directory),
             persist: self.persist,
             origin,
             environment: self.environment,
@@ -296,7 +296,7 @@ impl GroupSettings {
             takes_group_env: self.group_env.unwrap_or(!unit.is_adopted()),
             overridden: self.overridden,
             group_persist: self.group_persist,
-            former_directory: self.has_group_directory.then(own),
+            former_directory: self.has_group_directory.then(default_directory),
             vars: self.vars,
             unit,
             hooks: self.hooks,
@@ -309,17 +309,17 @@ impl GroupSettings {
             container: self.container,
             reload: self.reload,
             site: self.site,
-            has_own_directory,
+            has_custom_directory: has_own_directory,
         }
     }
 }
 
 /// Checks the variable `port`. A text that is no number stays as it is, because a release may use it for anything.
-pub(super) fn port_variable(text: &str) -> Result<String, String> {
+pub(super) fn parse_port_variable(text: &str) -> Result<String, String> {
     let digits = text.trim();
     if digits.is_empty() || !digits.bytes().all(|it| it.is_ascii_digit()) {
         return Ok(text.to_owned());
     }
-    let why = |_| format!("{digits} is not a port: write a number up to 65535");
-    digits.parse::<u16>().map(|_| digits.to_owned()).map_err(why)
+    let reason = |_| format!("{digits} is not a port: write a number up to 65535");
+    digits.parse::<u16>().map(|_| digits.to_owned()).map_err(reason)
 }

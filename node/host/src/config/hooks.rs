@@ -10,7 +10,7 @@ use baton_rollout::agent::controller::TrafficHook;
 pub(super) const KEYS: [&str; 4] = ["before_drain", "before_start", "after_ready", "timeout"];
 
 /// Default time limit. It is shorter than that of a drain, so that a drain that fails can name the hook's error.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Step at which a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub enum Hook {
 
 impl Hook {
     /// Returns the hook with this key.
-    pub(super) fn named(key: &str) -> Option<Self> {
+    pub(super) fn from_key(key: &str) -> Option<Self> {
         [Self::BeforeDrain, Self::BeforeStart, Self::AfterReady]
             .into_iter()
             .find(|hook| hook.to_string() == key)
@@ -62,6 +62,6 @@ pub struct HooksConfig {
 
 impl Default for HooksConfig {
     fn default() -> Self {
-        Self { commands: BTreeMap::new(), timeout: TIMEOUT }
+        Self { commands: BTreeMap::new(), timeout: DEFAULT_TIMEOUT }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::error::{ConfigError, Source};
-use crate::config::table::{self, Key, Shape};
+use crate::config::error::{ConfigError, SettingSource};
+use crate::config::key_table::{self, ConfigKey, ValueType};
 
 /// Value as it was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,44 +15,51 @@ pub(super) enum Value {
 
 /// Value and source of each key that is set.
 #[derive(Default)]
-pub(super) struct Layers(BTreeMap<&'static str, (Value, Source)>);
+pub(super) struct Layers(BTreeMap<&'static str, (Value, SettingSource)>);
 
 impl Layers {
-    pub(super) fn set(&mut self, key: &Key, value: Value, at: Source) {
+    pub(super) fn set(&mut self, key: &ConfigKey, value: Value, at: SettingSource) {
         self.0.insert(key.name, (value, at));
     }
 
     /// Returns the defaults.
     pub(super) fn defaults() -> Result<Self, ConfigError> {
         let mut layers = Self::default();
-        for key in table::all() {
+        for key in key_table::all() {
             if let Some(text) = key.default {
-                layers.set(key, value(key, text, &Source::Default)?, Source::Default);
+                layers.set(
+                    key,
+                    parse_value(key, text, &SettingSource::Default)?,
+                    SettingSource::Default,
+                );
             }
         }
         Ok(layers)
     }
 
     /// Applies the environment over the values so far. An empty variable counts as not set.
-    pub(super) fn env(&mut self, env: impl Fn(&str) -> Option<String>) -> Result<(), ConfigError> {
-        for key in table::all() {
-            if let Some(text) = env(&key.env()).filter(|text| !text.is_empty()) {
-                let at = Source::Env(key.env());
-                self.set(key, value(key, &text, &at)?, at);
+    pub(super) fn apply_env(
+        &mut self,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<(), ConfigError> {
+        for key in key_table::all() {
+            if let Some(text) = env(&key.env_var()).filter(|text| !text.is_empty()) {
+                let at = SettingSource::Env(key.env_var());
+                self.set(key, parse_value(key, &text, &at)?, at);
             }
         }
         Ok(())
     }
 
     /// Applies the flags over the values so far.
-    pub(super) fn flags(
+    pub(super) fn apply_flags(
         &mut self,
         flag: impl Fn(&str) -> Option<String>,
     ) -> Result<(), ConfigError> {
-        for key in table::all() {
+        for key in key_table::all() {
             if let Some(text) = flag(key.name) {
-                let at = Source::Flag(key.flag());
-                self.set(key, value(key, &text, &at)?, at);
+                let at = SettingSource::Flag(key.flag());
+                self.set(key, parse_value(key, &text, &at)?, at);
             }
         }
         Ok(())
@@ -67,9 +74,9 @@ impl Layers {
         self.0.contains_key(key).then(|| self.switch(key))
     }
 
-    /// Returns the source of a value; [`Source::Default`] if it is not set.
-    pub(super) fn source(&self, key: &str) -> Source {
-        self.0.get(key).map_or(Source::Default, |(_, at)| at.clone())
+    /// Returns the source of a value; [`SettingSource::Default`] if it is not set.
+    pub(super) fn source(&self, key: &str) -> SettingSource {
+        self.0.get(key).map_or(SettingSource::Default, |(_, at)| at.clone())
     }
 
     /// Parses the key's text by `read`; `None` if the key is not set.
@@ -87,13 +94,13 @@ impl Layers {
     }
 
     /// Like [`Self::text`], for a key that always has a value.
-    pub(super) fn need<T>(
+    pub(super) fn required<T>(
         &self,
         key: &str,
         read: impl Fn(&str) -> Result<T, String>,
     ) -> Result<T, ConfigError> {
         self.text(key, read)?.ok_or_else(|| ConfigError::Value {
-            at: Source::Default,
+            at: SettingSource::Default,
             key: key.to_owned(),
             why: "is not set".to_owned(),
         })
@@ -112,18 +119,18 @@ impl Layers {
 }
 
 /// Parses a text as a value of the key's type.
-fn value(key: &Key, text: &str, at: &Source) -> Result<Value, ConfigError> {
-    match (key.shape, text) {
-        (Shape::Text, text) => Ok(Value::Text(text.to_owned())),
-        (Shape::Switch, "true" | "1" | "yes") => Ok(Value::Switch(true)),
-        (Shape::Switch, "false" | "0" | "no") => Ok(Value::Switch(false)),
-        (Shape::Switch, other) => Err(ConfigError::Type {
+fn parse_value(key: &ConfigKey, text: &str, at: &SettingSource) -> Result<Value, ConfigError> {
+    match (key.value_type, text) {
+        (ValueType::Text, text) => Ok(Value::Text(text.to_owned())),
+        (ValueType::Switch, "true" | "1" | "yes") => Ok(Value::Switch(true)),
+        (ValueType::Switch, "false" | "0" | "no") => Ok(Value::Switch(false)),
+        (ValueType::Switch, other) => Err(ConfigError::Type {
             at: at.clone(),
             key: key.name.to_owned(),
-            expected: key.shape.expected(),
+            expected: key.value_type.expected(),
             found: format!("\"{other}\""),
         }),
-        (Shape::List, text) => {
+        (ValueType::List, text) => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             Ok(Value::List(items.map(str::to_owned).collect()))
         }

@@ -12,9 +12,9 @@ mod file;
 mod gate;
 mod group;
 mod hooks;
+mod key_table;
 mod layers;
 mod notification;
-mod table;
 #[cfg(test)]
 mod tests;
 mod unit;
@@ -27,25 +27,25 @@ use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeName, ZoneName};
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_mesh::swarm::Bandwidth;
 use baton_mesh::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
 pub use baton_api::balancer_kind::BalancerKind;
-pub use error::{ConfigError, Source};
+pub use error::{ConfigError, SettingSource};
 pub use file::read;
-pub use table::{KEYS, Key, Shape};
+pub use key_table::{ConfigKey, KEYS, ValueType};
 
 pub use container::{ContainerConfig, PORT_VARIABLE};
-pub use definitions::{Definitions, GroupSources, directory_of};
-pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
+pub use definitions::{GroupDefinitions, GroupSources, group_directory};
+pub use gate::{GateCheck, GateConfig, PrometheusCheck, Threshold};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};
-pub use notification::{Channel, EmailConfig, NotificationConfig, WebhookFormat};
-pub use unit::generated_name;
-pub use unit::{Environment, UnitConfig, UnitOrigin};
+pub use notification::{EmailConfig, NotificationChannel, NotificationConfig, WebhookFormat};
+pub use unit::generated_unit_name;
+pub use unit::{UnitConfig, UnitEnvironment, UnitOrigin};
 
-use file::Tables;
+use file::NamedTables;
 use layers::Layers;
 
 /// Longest path of a unix socket in bytes: `sun_path` less the zero at its end.
@@ -89,7 +89,7 @@ pub struct Config {
     /// Sources of these settings.
     pub sources: GroupSources,
     /// Groups whose Dockerfiles may be built here, each with its engine.
-    pub builds: BTreeMap<GroupName, Engine>,
+    pub builds: BTreeMap<GroupName, ContainerEngine>,
     /// Gates that this node measures.
     pub gates: BTreeMap<GateName, GateConfig>,
     /// Web page, metrics and log.
@@ -137,7 +137,7 @@ pub struct BalancerConfig {
     /// HAProxy backend of each group whose servers the balancer has. If empty, the balancer is not read.
     pub backends: BTreeMap<GroupName, String>,
     /// Whether the node changes the servers of the backends that `--apply` has given to it.
-    pub follows: bool,
+    pub manages_backends: bool,
     /// Groups whose servers are in the nginx beside this node.
     pub nginx: BTreeSet<GroupName>,
 }
@@ -145,8 +145,8 @@ pub struct BalancerConfig {
 impl BalancerConfig {
     /// Returns each group whose balancer the node reads.
     pub fn groups(&self) -> impl Iterator<Item = (&GroupName, BalancerKind)> {
-        let of_haproxy = self.backends.keys().map(|group| (group, BalancerKind::Haproxy));
-        of_haproxy.chain(self.nginx.iter().map(|group| (group, BalancerKind::Nginx)))
+        let haproxy_groups = self.backends.keys().map(|group| (group, BalancerKind::Haproxy));
+        haproxy_groups.chain(self.nginx.iter().map(|group| (group, BalancerKind::Nginx)))
     }
 }
 
@@ -163,9 +163,9 @@ impl Config {
         flag: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
         let mut layers = Layers::defaults()?;
-        let tables = path.map(|path| file::lay(path, &mut layers)).transpose()?;
-        layers.env(env)?;
-        layers.flags(flag)?;
+        let tables = path.map(|path| file::apply(path, &mut layers)).transpose()?;
+        layers.apply_env(env)?;
+        layers.apply_flags(flag)?;
         Self::build(&layers, tables.unwrap_or_default())
     }
 
@@ -173,11 +173,11 @@ impl Config {
     ///
     /// # Errors
     /// The daemon would refuse it.
-    pub fn of_text(text: &str) -> Result<Self, String> {
+    pub fn from_text(text: &str) -> Result<Self, String> {
         let failed = |error: io::Error| format!("a temporary file: {error}");
         let file =
             baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
-        baton_files::access::Access::Private.write(&file, text).map_err(failed)?;
+        baton_files::access::FileAccess::Private.write(&file, text).map_err(failed)?;
         Self::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
             error
                 .to_string()
@@ -198,60 +198,60 @@ impl Config {
 
     /// Returns a commented file that sets every key to its default.
     pub fn example() -> String {
-        table::example()
+        key_table::example()
     }
 
-    fn build(layers: &Layers, tables: Tables) -> Result<Self, ConfigError> {
+    fn build(layers: &Layers, tables: NamedTables) -> Result<Self, ConfigError> {
         let path = |text: &str| Ok(PathBuf::from(text));
-        let rate = |text: &str| text.parse().map_err(say);
-        let data_dir = layers.need("data_dir", path)?;
+        let rate = |text: &str| text.parse().map_err(error_message);
+        let data_dir = layers.required("data_dir", path)?;
         let sources = GroupSources::load(tables.groups, &data_dir)?;
-        let backends = layers.list("balancer.groups", backend)?.collect_map();
-        let of_nginx = |text: &str| match text.parse().map_err(say)? {
+        let backends = layers.list("balancer.groups", parse_backend)?.collect_map();
+        let nginx_group = |text: &str| match text.parse().map_err(error_message)? {
             group if backends.contains_key(&group) => Err(format!(
                 "{text} is in balancer.groups, too, and a server can have only one balancer of a group"
             )),
             group => Ok(group),
         };
-        let nginx = layers.list("balancer.nginx", of_nginx)?.into_iter().collect_set();
+        let nginx = layers.list("balancer.nginx", nginx_group)?.into_iter().collect_set();
         Ok(Self {
-            name: match layers.text("name", name)? {
+            name: match layers.text("name", parse_name)? {
                 Some(name) => name,
                 None => host_name()?,
             },
-            listen: layers.need("listen", socket_address)?,
-            advertise: layers.list("advertise", host_and_port)?,
+            listen: layers.required("listen", parse_socket_address)?,
+            advertise: layers.list("advertise", parse_host_and_port)?,
             token_file: layers.text("token_file", TokenFile::read)?,
             token: layers.text("token", read_token)?.flatten(),
-            zone: layers.text("zone", |text| text.parse().map_err(say))?,
+            zone: layers.text("zone", |text| text.parse().map_err(error_message))?,
             witness: layers.switch("witness"),
-            agent_check: layers.need("agent_check", address_or_off)?,
-            remote_listen: layers.need("remote_listen", address_or_off)?,
+            agent_check: layers.required("agent_check", parse_address_or_off)?,
+            remote_listen: layers.required("remote_listen", parse_address_or_off)?,
             api_socket: api_socket(layers, &data_dir)?,
             run_dir: layers.text("run_dir", path)?.unwrap_or_else(|| data_dir.join("run")),
-            bootstrap: layers.list("bootstrap", host_and_port)?,
+            bootstrap: layers.list("bootstrap", parse_host_and_port)?,
             bandwidth: Bandwidth {
                 upload: layers.text("bandwidth.upload", rate)?,
                 download: layers.text("bandwidth.download", rate)?,
                 between_zones: layers.text("bandwidth.between_zones", rate)?,
             },
             balancer: BalancerConfig {
-                haproxy: layers.need("balancer.haproxy", path)?,
+                haproxy: layers.required("balancer.haproxy", path)?,
                 backends,
                 nginx,
-                follows: layers.switch("balancer.follow"),
+                manages_backends: layers.switch("balancer.follow"),
             },
             groups: sources.resolve(&data_dir),
             sources,
             builds: tables.builds,
             gates: tables.gates,
             monitoring: MonitoringConfig {
-                web_listen: layers.need("web_listen", address_or_off)?,
+                web_listen: layers.required("web_listen", parse_address_or_off)?,
                 web_names: layers.list("web_names", |text| Ok(text.to_ascii_lowercase()))?,
                 web_sign_in: layers.optional_switch("web_sign_in"),
-                metrics_listen: layers.need("metrics_listen", address_or_off)?,
-                lost_after: layers.need("lost_after", lost_after)?,
-                log_format: layers.need("log_format", log_format)?,
+                metrics_listen: layers.required("metrics_listen", parse_address_or_off)?,
+                lost_after: layers.required("lost_after", parse_lost_after)?,
+                log_format: layers.required("log_format", parse_log_format)?,
             },
             notifications: tables.notifications,
             data_dir,
@@ -259,7 +259,7 @@ impl Config {
     }
 }
 
-fn say(error: impl std::error::Error) -> String {
+fn error_message(error: impl std::error::Error) -> String {
     error.to_string()
 }
 
@@ -267,44 +267,44 @@ fn say(error: impl std::error::Error) -> String {
 fn read_token(text: &str) -> Result<Option<JoinToken>, String> {
     match text.parse() {
         Err(TokenError::FormatV1) => Ok(None),
-        read => read.map(Some).map_err(say),
+        read => read.map(Some).map_err(error_message),
     }
 }
 
-fn name(text: &str) -> Result<NodeName, String> {
-    text.parse().map_err(say)
+fn parse_name(text: &str) -> Result<NodeName, String> {
+    text.parse().map_err(error_message)
 }
 
 /// Returns the host's name, for a node without a configured one.
 fn host_name() -> Result<NodeName, ConfigError> {
     let uname = rustix::system::uname();
-    name(&uname.nodename().to_string_lossy()).map_err(|error| ConfigError::Value {
-        at: Source::Default,
+    parse_name(&uname.nodename().to_string_lossy()).map_err(|error| ConfigError::Value {
+        at: SettingSource::Default,
         key: "name".to_owned(),
         why: format!("the host's name does not do: {error}; set name"),
     })
 }
 
-fn socket_address(text: &str) -> Result<SocketAddr, String> {
-    let why = || format!("\"{text}\" is not an address: write ip:port, such as 0.0.0.0:7400");
-    text.parse().map_err(|_| why())
+fn parse_socket_address(text: &str) -> Result<SocketAddr, String> {
+    let reason = || format!("\"{text}\" is not an address: write ip:port, such as 0.0.0.0:7400");
+    text.parse().map_err(|_| reason())
 }
 
-fn address_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
+fn parse_address_or_off(text: &str) -> Result<Option<SocketAddr>, String> {
     match text.trim() {
         off if off.eq_ignore_ascii_case("off") => Ok(None),
-        text => socket_address(text).map(Some).map_err(|why| format!("{why}, or off")),
+        text => parse_socket_address(text).map(Some).map_err(|reason| format!("{reason}, or off")),
     }
 }
 
-fn lost_after(text: &str) -> Result<Duration, String> {
-    let time = gate::time(text)?;
+fn parse_lost_after(text: &str) -> Result<Duration, String> {
+    let time = gate::parse_duration(text)?;
     (time >= LOST_AFTER_MIN)
         .then_some(time)
         .ok_or_else(|| format!("write {LOST_AFTER_MIN:?} or more"))
 }
 
-fn log_format(text: &str) -> Result<LogFormat, String> {
+fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "auto" => Ok(LogFormat::Auto),
         "text" => Ok(LogFormat::Text),
@@ -315,9 +315,9 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
 
 /// Parses a group and the backend with its servers: `web`, `web=shop`, or with further backends `web=shop+api`. The backend's name goes into a
 /// command to HAProxy, and so has only the characters that HAProxy allows.
-fn backend(text: &str) -> Result<(GroupName, String), String> {
+fn parse_backend(text: &str) -> Result<(GroupName, String), String> {
     let (group, backend) = text.split_once('=').unwrap_or((text, text));
-    let group = group.parse().map_err(say)?;
+    let group = group.parse().map_err(error_message)?;
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
     if !backend.split('+').all(|name| !name.is_empty() && name.chars().all(letter)) {
         return Err(format!("\"{backend}\" is not the name of a backend: use a-z A-Z 0-9 - _ . :"));
@@ -326,7 +326,7 @@ fn backend(text: &str) -> Result<(GroupName, String), String> {
 }
 
 /// Checks a `host:port`. An IPv6 address stands in brackets.
-fn host_and_port(text: &str) -> Result<String, String> {
+fn parse_host_and_port(text: &str) -> Result<String, String> {
     let valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         let named = !host.is_empty() && host.chars().all(letter);

@@ -11,14 +11,14 @@ use baton_rollout::monitor::event::EventKind;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotificationConfig {
     /// Way in which an event is sent.
-    pub channel: Channel,
+    pub channel: NotificationChannel,
     /// Kinds of events to send.
     pub events: BTreeSet<EventKind>,
 }
 
 /// Way in which an event is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Channel {
+pub enum NotificationChannel {
     /// POST request with JSON.
     Webhook {
         /// Address of the request, which is often a secret.
@@ -58,20 +58,20 @@ pub struct EmailConfig {
     pub login: Option<(String, PathBuf)>,
 }
 
-impl Channel {
+impl NotificationChannel {
     /// Returns a text that is the same on all servers whose messages reach the same people.
     pub fn identity(&self) -> String {
         match self {
             Self::Webhook { address, .. } => address.clone(),
             Self::Email(email) => email.to.join(","),
-            Self::Command(words) => words.join(" "),
+            Self::Command(args) => args.join(" "),
         }
     }
 }
 
 /// Keys of `[notifications.NAME]`, as they were written.
 #[derive(Default)]
-pub(super) struct NotificationSettings {
+pub(super) struct RawNotificationConfig {
     pub(super) webhooks: Vec<(WebhookFormat, String)>,
     pub(super) headers: Vec<String>,
     pub(super) email: Vec<String>,
@@ -101,7 +101,7 @@ pub(super) const KEYS: [&str; 11] = [
 /// Mail server if none is named.
 const LOCAL_SMTP: &str = "smtp://localhost:25";
 
-impl NotificationSettings {
+impl RawNotificationConfig {
     /// Returns the destination.
     ///
     /// # Errors
@@ -120,15 +120,15 @@ impl NotificationSettings {
         }
         let channel = match (webhooks.as_slice(), email.is_empty(), command.is_empty()) {
             ([(format, address)], true, true) => {
-                Channel::Webhook { address: address.clone(), format: *format, headers }
+                NotificationChannel::Webhook { address: address.clone(), format: *format, headers }
             }
-            ([], false, true) => Channel::Email(EmailConfig {
+            ([], false, true) => NotificationChannel::Email(EmailConfig {
                 to: email,
                 from: from.ok_or("email also needs from, the address of the sender")?,
                 server: smtp.unwrap_or_else(|| LOCAL_SMTP.to_owned()),
                 login: user.zip(password_file),
             }),
-            ([], true, false) => Channel::Command(command),
+            ([], true, false) => NotificationChannel::Command(command),
             _ => return Err("a destination has one of webhook, slack, teams, email and command"),
         };
         let notable =
@@ -139,11 +139,11 @@ impl NotificationSettings {
 }
 
 /// Parses the name of a kind of events, `trouble`, or `all`.
-pub(super) fn kinds(text: &str) -> Result<Vec<EventKind>, String> {
-    let is_meant = |kind: &EventKind| {
+pub(super) fn parse_event_kinds(text: &str) -> Result<Vec<EventKind>, String> {
+    let is_selected = |kind: &EventKind| {
         text == "all" || (text == "trouble" && kind.needs_attention()) || kind.to_string() == text
     };
-    let kinds: Vec<_> = EventKind::ALL.into_iter().filter(is_meant).collect();
+    let kinds: Vec<_> = EventKind::ALL.into_iter().filter(is_selected).collect();
     if !kinds.is_empty() {
         return Ok(kinds);
     }
@@ -155,7 +155,7 @@ pub(super) fn kinds(text: &str) -> Result<Vec<EventKind>, String> {
 }
 
 /// Parses the address of a webhook. The error does not repeat the text, which may be a secret.
-pub(super) fn webhook(text: &str) -> Result<String, String> {
+pub(super) fn parse_webhook(text: &str) -> Result<String, String> {
     let is_valid =
         ["http://", "https://"].iter().any(|it| text.starts_with(it)) && is_one_word(text);
     is_valid
@@ -164,7 +164,7 @@ pub(super) fn webhook(text: &str) -> Result<String, String> {
 }
 
 /// Parses a header of a request.
-pub(super) fn header(text: &str) -> Result<String, String> {
+pub(super) fn parse_header(text: &str) -> Result<String, String> {
     let is_valid = text.contains(": ") && !text.contains(char::is_control);
     is_valid
         .then(|| text.to_owned())
@@ -172,18 +172,19 @@ pub(super) fn header(text: &str) -> Result<String, String> {
 }
 
 /// Parses the address of a mail server.
-pub(super) fn mail_server(text: &str) -> Result<String, String> {
+pub(super) fn parse_mail_server(text: &str) -> Result<String, String> {
     let is_valid =
         ["smtp://", "smtps://"].iter().any(|it| text.starts_with(it)) && is_one_word(text);
-    let why = || format!("\"{text}\" is not a mail server: write smtp://HOST:PORT or smtps://HOST");
-    is_valid.then(|| text.to_owned()).ok_or_else(why)
+    let reason =
+        || format!("\"{text}\" is not a mail server: write smtp://HOST:PORT or smtps://HOST");
+    is_valid.then(|| text.to_owned()).ok_or_else(reason)
 }
 
 /// Parses an e-mail address.
-pub(super) fn mailbox(text: &str) -> Result<String, String> {
+pub(super) fn parse_email_address(text: &str) -> Result<String, String> {
     let is_valid = text.contains('@') && text.is_ascii() && is_one_word(text);
-    let why = || format!("\"{text}\" is not an e-mail address: write NAME@DOMAIN");
-    is_valid.then(|| text.to_owned()).ok_or_else(why)
+    let reason = || format!("\"{text}\" is not an e-mail address: write NAME@DOMAIN");
+    is_valid.then(|| text.to_owned()).ok_or_else(reason)
 }
 
 fn is_one_word(text: &str) -> bool {

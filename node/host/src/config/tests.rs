@@ -53,7 +53,7 @@ fn token_of(config: &Config) -> &JoinToken {
 }
 
 #[test]
-fn nothing_at_all_gives_the_defaults() {
+fn empty_config_gives_the_defaults() {
     let config = Config::load(None, NONE, NONE).unwrap();
     assert_eq!(config.data_dir, Path::new("/var/lib/baton"));
     assert_eq!(config.api_socket, Path::new("/var/lib/baton/baton.sock"));
@@ -67,7 +67,7 @@ fn nothing_at_all_gives_the_defaults() {
 }
 
 #[test]
-fn the_gates_of_the_guide_are_valid_and_wrong_ones_are_explained() {
+fn documented_gates_load_and_invalid_gates_are_explained() {
     let guide = include_str!("../../../../docs/reference/strategies.md");
     let blocks = guide.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let gates: Vec<_> = blocks.flat_map(|text| load(text).unwrap().gates.into_keys()).collect();
@@ -87,7 +87,7 @@ fn the_gates_of_the_guide_are_valid_and_wrong_ones_are_explained() {
 }
 
 #[test]
-fn the_example_says_the_defaults_and_names_every_key() {
+fn example_matches_the_defaults_and_lists_every_key() {
     let text = Config::example();
     let (example, default) = (load(&text).unwrap(), load("").unwrap());
     assert_eq!(format!("{example:?}"), format!("{default:?}"));
@@ -102,7 +102,7 @@ fn the_example_says_the_defaults_and_names_every_key() {
 }
 
 #[test]
-fn what_the_example_has_in_comments_can_be_taken_out_of_them() {
+fn example_loads_with_all_keys_uncommented() {
     let live = |line: &str| match line.strip_prefix('#') {
         Some(rest) if !rest.starts_with(' ') => format!("{rest}\n"),
         _ => format!("{line}\n"),
@@ -144,16 +144,16 @@ fn every_key_works_in_the_file_in_the_environment_and_as_a_flag() {
     for key in KEYS {
         let value = match key.name {
             "token_file" => token_file.to_str().unwrap().to_owned(),
-            name => table::find(name).unwrap().sample.to_owned(),
+            name => key_table::find(name).unwrap().sample.to_owned(),
         };
-        let toml = match key.shape {
-            Shape::Text => format!("{} = {value:?}", key.name),
-            Shape::Switch => format!("{} = {value}", key.name),
-            Shape::List => format!("{} = {:?}", key.name, value.split(',').collect::<Vec<_>>()),
+        let toml = match key.value_type {
+            ValueType::Text => format!("{} = {value:?}", key.name),
+            ValueType::Switch => format!("{} = {value}", key.name),
+            ValueType::List => format!("{} = {:?}", key.name, value.split(',').collect::<Vec<_>>()),
         };
         let by_file = format!("{:?}", load(&toml).unwrap());
         assert_ne!(by_file, default, "{}", key.name);
-        let env = |name: &str| (name == key.env()).then(|| value.clone());
+        let env = |name: &str| (name == key.env_var()).then(|| value.clone());
         let by_env = Config::load(None, env, NONE).unwrap();
         assert_eq!(format!("{by_env:?}"), by_file, "{}", key.name);
         let flag = |name: &str| (name == key.name).then(|| value.clone());
@@ -163,7 +163,7 @@ fn every_key_works_in_the_file_in_the_environment_and_as_a_flag() {
 }
 
 #[test]
-fn flags_win_over_the_environment_and_that_over_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let env = |name: &str| (name == "BATON_NAME" || name == "BATON_ZONE").then(|| "env".to_owned());
     let flag = |name: &str| (name == "name").then(|| "flag".to_owned());
     let file = "name = \"file\"\nzone = \"file\"\nlisten = \"10.0.0.9:1\"";
@@ -175,7 +175,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
 }
 
 #[test]
-fn unknown_keys_name_the_nearest_one() {
+fn unknown_key_error_suggests_the_nearest_key() {
     assert_eq!(
         error("# x\nlisten = \"0.0.0.0:1\"\ndata-dir = \"/x\""),
         ":3: unknown key \"data-dir\": did you mean \"data_dir\"?"
@@ -237,7 +237,7 @@ fn wrong_types_say_what_is_expected() {
 }
 
 #[test]
-fn bad_values_say_what_would_do() {
+fn invalid_value_error_shows_a_valid_form() {
     let listen = "listen: \"7400\" is not an address: write ip:port, such as 0.0.0.0:7400";
     assert_eq!(error("listen = \"7400\""), format!(":1: {listen}"));
     let flag = |name: &str| (name == "listen").then(|| "7400".to_owned());
@@ -261,7 +261,7 @@ fn bad_values_say_what_would_do() {
 }
 
 #[test]
-fn a_socket_path_that_the_system_cannot_take_is_refused_here() {
+fn overlong_socket_path_is_rejected() {
     let long = format!("data_dir = \"/{}\"", "x".repeat(96));
     let shown = error(&long);
     assert!(
@@ -273,7 +273,7 @@ fn a_socket_path_that_the_system_cannot_take_is_refused_here() {
 }
 
 #[test]
-fn a_bad_token_is_named_and_never_shown() {
+fn invalid_token_is_reported_but_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("token");
     let mut cut = join_token("prod");
@@ -285,14 +285,14 @@ fn a_bad_token_is_named_and_never_shown() {
 }
 
 #[test]
-fn a_missing_file_says_which() {
+fn missing_file_error_includes_the_path() {
     let none = Config::load(Some(Path::new("/nowhere/b.toml")), NONE, NONE);
     let none = none.unwrap_err().to_string();
     assert!(none.starts_with("/nowhere/b.toml: the config file cannot be read: No such file"));
 }
 
 #[test]
-fn a_file_too_large_is_refused_and_not_cut() {
+fn oversized_file_is_rejected_instead_of_truncated() {
     let padded = |bytes: usize| format!("{}\nwitness = true", "#".repeat(bytes));
     assert!(load(&padded(1_000_000)).unwrap().witness);
     let large = load(&padded(1024 * 1024)).unwrap_err().to_string();
@@ -300,7 +300,7 @@ fn a_file_too_large_is_refused_and_not_cut() {
 }
 
 #[test]
-fn torn_toml_names_its_line() {
+fn syntax_error_includes_the_line_number() {
     assert!(error("name = \"a\"\nzone = \n").starts_with(":2: "));
     assert!(error("name = \"a\"\nname = \"b\"").starts_with(":2: "));
 }

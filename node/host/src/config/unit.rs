@@ -21,7 +21,7 @@ pub struct UnitConfig {
     /// Writer of the unit's file.
     pub origin: UnitOrigin,
     /// Settings and secrets that the server gives to the service.
-    pub environment: Environment,
+    pub environment: UnitEnvironment,
 }
 
 /// Writer of a unit's file.
@@ -39,9 +39,9 @@ pub enum UnitOrigin {
 /// Settings and secrets of a service that its server gives to it. Their values stay out of unit files, which every local
 /// user can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Environment {
+pub struct UnitEnvironment {
     /// File with the variables of the group, for a unit that baton has not written. All else overrides them.
-    pub of_group: Option<PathBuf>,
+    pub group_file: Option<PathBuf>,
     /// File with lines `NAME=value`.
     pub file: Option<PathBuf>,
     /// Command that prints such lines. It runs before each start.
@@ -57,17 +57,20 @@ impl UnitConfig {
     /// A value is refused, for the returned reason.
     pub fn adopted(name: &str, directory_path: &str, persist: &[String]) -> Result<Self, String> {
         Ok(Self {
-            name: unit_name(name)?,
-            directory: directory(directory_path)?,
-            persist: persist.iter().map(|path| persisted(path)).collect::<Result<_, _>>()?,
+            name: parse_unit_name(name)?,
+            directory: parse_directory(directory_path)?,
+            persist: persist
+                .iter()
+                .map(|path| parse_persist_path(path))
+                .collect::<Result<_, _>>()?,
             origin: UnitOrigin::Adopted,
-            environment: Environment::default(),
+            environment: UnitEnvironment::default(),
         })
     }
 
     /// Whether the settings need a unit that baton writes. Without systemd, a service runs as the daemon's user.
     pub fn needs_systemd(&self) -> bool {
-        let has_settings = self.environment != Environment::default();
+        let has_settings = self.environment != UnitEnvironment::default();
         !self.is_adopted() && (has_settings || self.origin != UnitOrigin::Generated { user: None })
     }
 
@@ -78,7 +81,7 @@ impl UnitConfig {
 
     /// Returns another unit with the same settings.
     #[must_use]
-    pub fn named(&self, name: &str) -> Self {
+    pub fn with_name(&self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self.clone() }
     }
 
@@ -105,12 +108,12 @@ impl UnitConfig {
 }
 
 /// Returns the name of the unit that baton writes for a group.
-pub fn generated_name(group: &GroupName) -> String {
+pub fn generated_unit_name(group: &GroupName) -> String {
     format!("baton-{group}.service")
 }
 
 /// Checks the name of a service's unit, which becomes a part of a path.
-pub(super) fn unit_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_unit_name(text: &str) -> Result<String, String> {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, ':' | '-' | '_' | '.' | '@');
     let stem = text.strip_suffix(".service").unwrap_or_default();
     if !stem.is_empty() && text.len() <= NAME_BYTES_MAX && text.chars().all(letter) {
@@ -122,41 +125,41 @@ pub(super) fn unit_name(text: &str) -> Result<String, String> {
 }
 
 /// Checks the directory of a service.
-pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
-    let path = full_path(text).ok_or_else(|| {
+pub(super) fn parse_directory(text: &str) -> Result<PathBuf, String> {
+    let path = absolute_path(text).ok_or_else(|| {
         format!(
             "\"{text}\" is not the directory of a service: write its full path, such as /srv/shop"
         )
     })?;
-    plain(text).map(|()| path)
+    reject_special_chars(text).map(|()| path)
 }
 
 /// Checks the path of a file with settings or secrets.
-pub(super) fn file(text: &str) -> Result<PathBuf, String> {
-    let path = full_path(text).ok_or_else(|| {
+pub(super) fn parse_file_path(text: &str) -> Result<PathBuf, String> {
+    let path = absolute_path(text).ok_or_else(|| {
         format!("\"{text}\" is not a file: write its full path, such as /etc/shop.env")
     })?;
-    plain(text).map(|()| path)
+    reject_special_chars(text).map(|()| path)
 }
 
-fn full_path(text: &str) -> Option<PathBuf> {
+fn absolute_path(text: &str) -> Option<PathBuf> {
     let path = Path::new(text);
     let normal = path.components().skip(1).all(|part| matches!(part, Component::Normal(_)));
     (path.is_absolute() && path.parent().is_some() && normal).then(|| path.components().collect())
 }
 
 /// Checks a path below the directory of a service.
-pub(super) fn persisted(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_persist_path(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
     let inside = path.components().all(|part| matches!(part, Component::Normal(_)));
     if !text.is_empty() && inside {
-        return plain(text).map(|()| path.components().collect());
+        return reject_special_chars(text).map(|()| path.components().collect());
     }
     Err(format!("\"{text}\" is not a path inside the service's directory, such as uploads"))
 }
 
 /// Checks the name of a user.
-pub(super) fn user(text: &str) -> Result<String, String> {
+pub(super) fn parse_user(text: &str) -> Result<String, String> {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     if starts && text.chars().all(letter) {
@@ -166,7 +169,7 @@ pub(super) fn user(text: &str) -> Result<String, String> {
 }
 
 /// Checks the name of a credential, which becomes the name of a file.
-pub(super) fn credential(text: &str) -> Result<String, String> {
+pub(super) fn parse_credential_name(text: &str) -> Result<String, String> {
     let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(letter) {
         return Ok(text.to_owned());
@@ -175,9 +178,10 @@ pub(super) fn credential(text: &str) -> Result<String, String> {
 }
 
 /// Refuses characters that have a meaning in a unit file.
-fn plain(text: &str) -> Result<(), String> {
-    let fits = |c: char| !c.is_control() && !matches!(c, ' ' | ':' | '%' | '"' | '\'' | '\\' | '$');
-    if text.chars().all(fits) {
+fn reject_special_chars(text: &str) -> Result<(), String> {
+    let is_allowed =
+        |c: char| !c.is_control() && !matches!(c, ' ' | ':' | '%' | '"' | '\'' | '\\' | '$');
+    if text.chars().all(is_allowed) {
         return Ok(());
     }
     Err(format!("\"{text}\" has a space or one of : % $ \" ' \\, which a unit file cannot hold"))
@@ -188,20 +192,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_unit_file_can_hold_is_accepted() {
-        assert_eq!(unit_name("shop@1.service").unwrap(), "shop@1.service");
+    fn values_that_are_unsafe_in_a_unit_file_are_rejected() {
+        assert_eq!(parse_unit_name("shop@1.service").unwrap(), "shop@1.service");
         for bad in ["shop", ".service", "../x.service", "a b.service", "shop.socket"] {
-            assert!(unit_name(bad).is_err(), "{bad}");
+            assert!(parse_unit_name(bad).is_err(), "{bad}");
         }
-        assert_eq!(directory("/srv/shop/").unwrap(), Path::new("/srv/shop"));
+        assert_eq!(parse_directory("/srv/shop/").unwrap(), Path::new("/srv/shop"));
         for bad in ["/", "srv", "/srv/../etc", "/srv/a b", "/srv/%n", ""] {
-            assert!(directory(bad).is_err(), "{bad}");
+            assert!(parse_directory(bad).is_err(), "{bad}");
         }
-        assert_eq!(persisted(".env").unwrap(), Path::new(".env"));
+        assert_eq!(parse_persist_path(".env").unwrap(), Path::new(".env"));
         for bad in ["", "/etc", "../x", "a:b"] {
-            assert!(persisted(bad).is_err(), "{bad}");
+            assert!(parse_persist_path(bad).is_err(), "{bad}");
         }
-        assert!(user("shop").is_ok() && user("a b").is_err() && user("0").is_err());
-        assert!(credential("tls.key").is_ok() && credential("../key").is_err());
+        assert!(
+            parse_user("shop").is_ok() && parse_user("a b").is_err() && parse_user("0").is_err()
+        );
+        assert!(
+            parse_credential_name("tls.key").is_ok() && parse_credential_name("../key").is_err()
+        );
     }
 }

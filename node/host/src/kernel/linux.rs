@@ -69,8 +69,8 @@ pub fn open_entry(path: &Path) -> io::Result<File> {
 /// Opens a directory below another one, through no link and no mount. Fails before Linux 5.6.
 pub fn open_below(directory: &File, path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let way = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    Ok(rustix::fs::openat2(directory, path, flags, Mode::empty(), way)?.into())
+    let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    Ok(rustix::fs::openat2(directory, path, flags, Mode::empty(), resolve_flags)?.into())
 }
 
 /// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.

@@ -18,14 +18,14 @@ pub type Instruction = (u16, u8, u8, u32);
 
 /// Waits until a terminal has input; `false` if the time has passed. On macOS, poll(2) does not work for devices.
 #[allow(unsafe_code)] // select(2) takes raw descriptors
-pub fn awaits_input(terminal: impl AsFd, within: Option<Duration>) -> io::Result<bool> {
+pub fn wait_for_input(terminal: impl AsFd, timeout: Option<Duration>) -> io::Result<bool> {
     let descriptor = terminal.as_fd().as_raw_fd();
-    let within = within.and_then(|it| Timespec::try_from(it).ok());
+    let timeout = timeout.and_then(|it| Timespec::try_from(it).ok());
     let ready = rustix::io::retry_on_intr(|| {
         let mut set = vec![FdSetElement::default(); fd_set_num_elements(1, descriptor + 1)];
         fd_set_insert(&mut set, descriptor);
         // SAFETY: the only descriptor in the set is open as long as `terminal` lives.
-        unsafe { select(descriptor + 1, Some(&mut set), None, None, within.as_ref()) }
+        unsafe { select(descriptor + 1, Some(&mut set), None, None, timeout.as_ref()) }
     });
     Ok(ready? > 0)
 }
@@ -35,8 +35,8 @@ pub fn awaits_input(terminal: impl AsFd, within: Option<Duration>) -> io::Result
 pub fn ignores_hangup() -> bool {
     // SAFETY: zeros are a valid `sigaction`. Without a new action, the call only fills in the present one.
     unsafe {
-        let mut present: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut present) == 0
-            && present.sa_sigaction == libc::SIG_IGN
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0
+            && current.sa_sigaction == libc::SIG_IGN
     }
 }

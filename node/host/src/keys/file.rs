@@ -11,20 +11,20 @@ use std::path::Path;
 
 use data_encoding::HEXLOWER;
 
-use super::{KeyError, random};
-use baton_files::access::Access;
-use baton_files::file::Replacement;
+use super::{KeyError, random_seed};
+use baton_files::access::FileAccess;
+use baton_files::file::AtomicWriter;
 
 /// Maximum number of bytes read from a file. Every such file is far smaller.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Treatment of a file that already exists.
 #[derive(Clone, Copy)]
-pub(super) enum Place {
+pub(super) enum WriteMode {
     /// Keeps the existing file and refuses the new one.
-    New,
+    CreateNew,
     /// Replaces the existing file.
-    Over,
+    Replace,
 }
 
 /// Returns the text and the permission bits of a file; `None` if there is no such file.
@@ -41,20 +41,27 @@ pub(super) fn read(path: &Path) -> Result<Option<(String, u32)>, KeyError> {
 }
 
 /// Writes a file for its owner alone, completely or not at all.
-pub(super) fn put(data_dir: &Path, path: &Path, text: &str, place: Place) -> Result<(), KeyError> {
+pub(super) fn write_private(
+    data_dir: &Path,
+    path: &Path,
+    text: &str,
+    mode: WriteMode,
+) -> Result<(), KeyError> {
     let failed = |error| KeyError::Io { path: path.to_owned(), verb: "written", error };
-    make_dir(data_dir, Access::Passable).map_err(failed)?;
-    if matches!(place, Place::Over) {
-        return Replacement::with(Access::Private).write(path, text.as_bytes()).map_err(failed);
+    make_dir(data_dir, FileAccess::Traversable).map_err(failed)?;
+    if matches!(mode, WriteMode::Replace) {
+        return AtomicWriter::durable(FileAccess::Private)
+            .write(path, text.as_bytes())
+            .map_err(failed);
     }
     // Random, so that two processes that create a key at once do not share it.
-    let beside = HEXLOWER.encode(random()?.get(..8).unwrap_or_default());
-    let beside = data_dir.join(format!(".new-{beside}"));
+    let suffix = HEXLOWER.encode(random_seed()?.get(..8).unwrap_or_default());
+    let temporary = data_dir.join(format!(".new-{suffix}"));
     // Unlike a rename, a link refuses to replace.
-    let put = write_synced(&beside, text).and_then(|()| fs::hard_link(&beside, path));
+    let result = write_synced(&temporary, text).and_then(|()| fs::hard_link(&temporary, path));
     // If this file cannot be removed, it does no harm.
-    let _ = fs::remove_file(&beside);
-    match put {
+    let _ = fs::remove_file(&temporary);
+    match result {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             Err(KeyError::Exists(path.to_owned()))
         }
@@ -63,21 +70,21 @@ pub(super) fn put(data_dir: &Path, path: &Path, text: &str, place: Place) -> Res
 }
 
 fn write_synced(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = Access::Private.new_file(path)?;
+    let mut file = FileAccess::Private.create_new_file(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }
 
 /// Creates the data directory if there is none, and syncs it so that it survives a power cut.
-fn make_dir(dir: &Path, access: Access) -> io::Result<()> {
+fn make_dir(dir: &Path, access: FileAccess) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     if let Some(parent) = parent {
-        make_dir(parent, Access::Public)?;
+        make_dir(parent, FileAccess::Public)?;
     }
-    match access.new_directory(dir) {
+    match access.create_new_directory(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         made => made?,
     }

@@ -11,8 +11,8 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::KeyError;
-use super::file::{Place, put, read};
-use super::first_mesh_file::is_mesh_file;
+use super::file::{WriteMode, read, write_private};
+use super::mesh_file_v1::is_mesh_file_v1;
 
 /// Name of the file that says which mesh the node is in.
 const MESH_FILE: &str = "mesh";
@@ -22,7 +22,7 @@ const FOUNDED_FILE: &str = "founded";
 
 /// Damage of a mesh file.
 #[derive(Debug, thiserror::Error)]
-pub enum MeshFault {
+pub enum MeshFileError {
     /// The text is not that of a mesh file.
     #[error("cannot be read as a mesh file: {0}")]
     Malformed(String),
@@ -60,7 +60,7 @@ pub struct MeshFile {
 /// Content of the mesh file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct MeshText {
+struct MeshFileToml {
     mesh: MeshId,
     name: MeshName,
     #[serde(default)]
@@ -79,8 +79,8 @@ impl MeshFile {
     pub fn load(data_dir: &Path, node: NodeId) -> Result<Option<Self>, KeyError> {
         let path = data_dir.join(MESH_FILE);
         let Some((text, _)) = read(&path)? else { return Ok(None) };
-        if is_mesh_file(&text) {
-            return Err(KeyError::FirstFormat(data_dir.to_owned()));
+        if is_mesh_file_v1(&text) {
+            return Err(KeyError::FormatV1(data_dir.to_owned()));
         }
         Self::parse(&text, node).map(Some).map_err(|why| KeyError::Mesh { path, why })
     }
@@ -89,25 +89,27 @@ impl MeshFile {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub fn mesh_in(data_dir: &Path) -> Result<Option<MeshId>, KeyError> {
+    pub fn read_mesh_id(data_dir: &Path) -> Result<Option<MeshId>, KeyError> {
         let path = data_dir.join(MESH_FILE);
         let Some((text, _)) = read(&path)? else { return Ok(None) };
-        let malformed = |error: toml::de::Error| MeshFault::Malformed(error.message().to_owned());
-        let read = toml::from_str::<MeshText>(&text).map_err(malformed);
+        let malformed =
+            |error: toml::de::Error| MeshFileError::Malformed(error.message().to_owned());
+        let read = toml::from_str::<MeshFileToml>(&text).map_err(malformed);
         read.map(|it| Some(it.mesh)).map_err(|why| KeyError::Mesh { path, why })
     }
 
-    fn parse(text: &str, node: NodeId) -> Result<Self, MeshFault> {
-        let malformed = |error: toml::de::Error| MeshFault::Malformed(error.message().to_owned());
-        let MeshText { mesh, name, contacts, admitted, certificate } =
+    fn parse(text: &str, node: NodeId) -> Result<Self, MeshFileError> {
+        let malformed =
+            |error: toml::de::Error| MeshFileError::Malformed(error.message().to_owned());
+        let MeshFileToml { mesh, name, contacts, admitted, certificate } =
             toml::from_str(text).map_err(malformed)?;
         let bytes = HEXLOWER
             .decode(certificate.as_bytes())
-            .map_err(|error| MeshFault::Malformed(format!("certificate: {error}")))?;
+            .map_err(|error| MeshFileError::Malformed(format!("certificate: {error}")))?;
         let certificate: NodeCertificate = codec::decode(&bytes)?;
         chain::verify(mesh, &certificate)?;
         if certificate.node != node {
-            return Err(MeshFault::OtherNode { expected: node, found: certificate.node });
+            return Err(MeshFileError::OtherNode { expected: node, found: certificate.node });
         }
         Ok(Self { mesh, name, certificate, contacts, admitted })
     }
@@ -118,7 +120,7 @@ impl MeshFile {
     /// The system call failed.
     pub fn store(&self, data_dir: &Path) -> Result<(), KeyError> {
         let path = data_dir.join(MESH_FILE);
-        let text = toml::to_string(&MeshText {
+        let text = toml::to_string(&MeshFileToml {
             mesh: self.mesh,
             name: self.name.clone(),
             contacts: self.contacts.clone(),
@@ -127,9 +129,9 @@ impl MeshFile {
         });
         let text = text.map_err(|error| KeyError::Mesh {
             path: path.clone(),
-            why: MeshFault::Malformed(error.to_string()),
+            why: MeshFileError::Malformed(error.to_string()),
         })?;
-        put(data_dir, &path, &format!("# Written by baton.\n{text}"), Place::Over)
+        write_private(data_dir, &path, &format!("# Written by baton.\n{text}"), WriteMode::Replace)
     }
 }
 
@@ -161,7 +163,7 @@ pub fn has_founded(data_dir: &Path) -> Result<bool, KeyError> {
 /// The system call failed.
 pub fn mark_founded(data_dir: &Path) -> Result<(), KeyError> {
     let text = "A mesh was founded from this directory; it is not founded again.\n";
-    put(data_dir, &data_dir.join(FOUNDED_FILE), text, Place::Over)
+    write_private(data_dir, &data_dir.join(FOUNDED_FILE), text, WriteMode::Replace)
 }
 
 #[cfg(test)]
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_file_comes_back_and_can_be_replaced() {
+    fn mesh_file_round_trips_and_can_be_replaced() {
         let dir = tempdir().unwrap();
         let node = NodeId([3; 32]);
         assert_eq!(MeshFile::load(dir.path(), node).unwrap(), None);
@@ -203,26 +205,29 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_file_of_another_node_or_mesh_or_torn_is_refused() {
+    fn foreign_or_truncated_mesh_file_is_rejected() {
         let dir = tempdir().unwrap();
         let node = NodeId([3; 32]);
         let file = mesh_file(node);
         file.store(dir.path()).unwrap();
         let path = dir.path().join("mesh");
         let text = fs::read_to_string(&path).unwrap();
-        let why = |text: &str, node| {
+        let load_error = |text: &str, node| {
             fs::write(&path, text).unwrap();
             match MeshFile::load(dir.path(), node) {
                 Err(KeyError::Mesh { why, .. }) => why,
                 other => panic!("{other:?}"),
             }
         };
-        assert!(matches!(why(&text, NodeId([4; 32])), MeshFault::OtherNode { .. }));
+        assert!(matches!(load_error(&text, NodeId([4; 32])), MeshFileError::OtherNode { .. }));
         // Only the first occurrence, as the mesh's id is in the certificate too.
         let other = text.replacen(&file.mesh.to_string(), &"0".repeat(64), 1);
-        assert!(matches!(why(&other, node), MeshFault::Chain(ChainError::WrongMesh { .. })));
+        assert!(matches!(
+            load_error(&other, node),
+            MeshFileError::Chain(ChainError::WrongMesh { .. })
+        ));
         for end in [0, 1, text.len() / 2, text.len() - 3] {
-            why(&text[..end], node);
+            load_error(&text[..end], node);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Keys of a node, and its membership in a mesh, as files in the data directory.
 
 mod file;
-pub mod first_mesh_file;
-mod here;
+mod local;
 mod mesh_file;
+pub mod mesh_file_v1;
 mod signer;
 
 use std::io;
@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use baton_mesh::trust::key::SecretKey;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
-use file::{Place, put, read};
-pub use here::{NOT_A_PUBLISHER, mesh_here, signer_here};
-pub use mesh_file::{MeshFault, MeshFile, has_founded, mark_admitted, mark_founded};
-pub use signer::{appoint_signer, load_signer, store_signer};
+use file::{WriteMode, read, write_private};
+pub use local::{NOT_A_PUBLISHER, local_mesh, local_signer};
+pub use mesh_file::{MeshFile, MeshFileError, has_founded, mark_admitted, mark_founded};
+pub use signer::{create_signer, load_signer, store_signer};
 
 /// Secret key that a node may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum KeyFile {
     /// Root key of the mesh, which issues tokens. Best kept on one node, or on paper alone.
     Root,
     /// Key with which the founder has signed releases in the first format.
-    FirstPublisher,
+    PublisherV1,
 }
 
 impl KeyFile {
@@ -34,7 +34,7 @@ impl KeyFile {
         data_dir.join(match self {
             Self::Node => "node.key",
             Self::Root => "root.key",
-            Self::FirstPublisher => "publisher.key",
+            Self::PublisherV1 => "publisher.key",
         })
     }
 }
@@ -70,14 +70,14 @@ pub enum KeyError {
     NoSigner(PathBuf),
     /// The data directory is of the first format.
     #[error("{} has the first format of baton's data; to convert it, once: baton migrate", .0.display())]
-    FirstFormat(PathBuf),
+    FormatV1(PathBuf),
     /// The mesh file is damaged.
     #[error("{}: {why}; restore the file from a backup, or remove it and join with a new token", path.display())]
     Mesh {
         /// Path of the mesh file.
         path: PathBuf,
         /// Damage that was found.
-        why: MeshFault,
+        why: MeshFileError,
     },
 }
 
@@ -97,16 +97,17 @@ pub fn load(data_dir: &Path, key: KeyFile) -> Result<Option<SecretKey>, KeyError
 }
 
 fn warn_if_exposed(path: &Path, mode: u32) {
-    if let Some(warning) = exposure(path, mode) {
+    if let Some(warning) = exposure_warning(path, mode) {
         tracing::warn!("{warning}");
     }
 }
 
 /// Returns a warning if others than the owner can read a key.
-fn exposure(path: &Path, mode: u32) -> Option<String> {
+fn exposure_warning(path: &Path, mode: u32) -> Option<String> {
     let path = path.display();
-    let say = || format!("{path}: other users can read this key (mode {mode:o}): chmod 600 {path}");
-    (mode & 0o077 != 0).then(say)
+    let message =
+        || format!("{path}: other users can read this key (mode {mode:o}): chmod 600 {path}");
+    (mode & 0o077 != 0).then(message)
 }
 
 /// Creates a key and its file.
@@ -114,7 +115,7 @@ fn exposure(path: &Path, mode: u32) -> Option<String> {
 /// # Errors
 /// [`KeyError::Exists`] when there is one: it is never overwritten.
 pub fn create(data_dir: &Path, key: KeyFile) -> Result<SecretKey, KeyError> {
-    let secret = SecretKey::from_seed(random()?);
+    let secret = SecretKey::from_seed(random_seed()?);
     store(data_dir, key, &secret)?;
     Ok(secret)
 }
@@ -140,14 +141,14 @@ pub fn load_or_create(data_dir: &Path, key: KeyFile) -> Result<SecretKey, KeyErr
 /// [`KeyError::Exists`] when there is one: it is never overwritten.
 pub fn store(data_dir: &Path, key: KeyFile, secret: &SecretKey) -> Result<(), KeyError> {
     let text = format!("{}\n", HEXLOWER.encode(&secret.seed()));
-    put(data_dir, &key.path(data_dir), &text, Place::New)
+    write_private(data_dir, &key.path(data_dir), &text, WriteMode::CreateNew)
 }
 
 /// Returns 32 random bytes.
 ///
 /// # Errors
 /// The system has none.
-pub fn random() -> Result<[u8; 32], KeyError> {
+pub fn random_seed() -> Result<[u8; 32], KeyError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(KeyError::Random)?;
     Ok(bytes)
@@ -165,7 +166,7 @@ mod tests {
     const ALL: [KeyFile; 2] = [KeyFile::Node, KeyFile::Root];
 
     #[test]
-    fn a_key_is_made_once_and_comes_back() {
+    fn key_is_created_once_and_loads_again() {
         let dir = tempdir().unwrap();
         let data = dir.path().join("a/b");
         for key in ALL {
@@ -181,16 +182,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_for_its_owner_alone() {
+    fn key_file_is_private_and_exposure_only_warns() {
         let dir = tempdir().unwrap();
         create(dir.path(), KeyFile::Root).unwrap();
         let path = KeyFile::Root.path(dir.path());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
         assert!(load(dir.path(), KeyFile::Root).unwrap().is_some(), "a warning, and no outage");
-        let said = "/d/root.key: other users can read this key (mode 640): chmod 600 /d/root.key";
-        assert_eq!(exposure(Path::new("/d/root.key"), 0o640).unwrap(), said);
-        assert_eq!(exposure(Path::new("/d/root.key"), 0o600), None);
+        let expected =
+            "/d/root.key: other users can read this key (mode 640): chmod 600 /d/root.key";
+        assert_eq!(exposure_warning(Path::new("/d/root.key"), 0o640).unwrap(), expected);
+        assert_eq!(exposure_warning(Path::new("/d/root.key"), 0o600), None);
     }
 
     #[test]
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_key_is_an_error_and_stays() {
+    fn damaged_key_is_an_error_and_is_not_replaced() {
         let dir = tempdir().unwrap();
         create(dir.path(), KeyFile::Node).unwrap();
         let path = KeyFile::Node.path(dir.path());
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_kill_left_is_ignored() {
+    fn leftover_temporary_file_is_ignored() {
         let dir = tempdir().unwrap();
         fs::write(dir.path().join(".new-0011223344556677"), "a7a7").unwrap();
         assert!(load(dir.path(), KeyFile::Node).unwrap().is_none());
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_that_make_a_key_at_once_all_get_the_same() {
+    fn concurrent_creators_all_get_the_same_key() {
         let dir = tempdir().unwrap();
         let path = dir.path();
         let seeds: Vec<_> = std::thread::scope(|scope| {

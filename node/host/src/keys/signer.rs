@@ -7,8 +7,8 @@ use baton_base::id::{KeyName, MeshId};
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 
-use super::file::{Place, put, read};
-use super::{KeyError, random, warn_if_exposed};
+use super::file::{WriteMode, read, write_private};
+use super::{KeyError, random_seed, warn_if_exposed};
 
 /// Name of the file with the secret text of a [`Signer`].
 const SIGNER_FILE: &str = "signing.key";
@@ -29,12 +29,8 @@ pub fn load_signer(data_dir: &Path, mesh: MeshId) -> Result<Option<Signer>, KeyE
 ///
 /// # Errors
 /// See [`store_signer`].
-pub fn appoint_signer(
-    data_dir: &Path,
-    root: &SecretKey,
-    name: KeyName,
-) -> Result<Signer, KeyError> {
-    let key = SecretKey::from_seed(random()?);
+pub fn create_signer(data_dir: &Path, root: &SecretKey, name: KeyName) -> Result<Signer, KeyError> {
+    let key = SecretKey::from_seed(random_seed()?);
     let signer = Signer::issue(root, key, name, Rights::all(), None);
     store_signer(data_dir, &signer).map(|()| signer)
 }
@@ -53,9 +49,9 @@ pub fn store_signer(data_dir: &Path, signer: &Signer) -> Result<(), KeyError> {
             }
             earlier => earlier.unwrap_or_default(),
         };
-        put(data_dir, &old, &(earlier + &previous), Place::Over)?;
+        write_private(data_dir, &old, &(earlier + &previous), WriteMode::Replace)?;
     }
-    put(data_dir, &path, &text, Place::Over)
+    write_private(data_dir, &path, &text, WriteMode::Replace)
 }
 
 #[cfg(test)]
@@ -65,11 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signer_comes_back_in_its_own_mesh_alone() {
+    fn signer_loads_only_for_its_own_mesh() {
         let (dir, root) = (tempdir().unwrap(), SecretKey::from_seed([1; 32]));
         let mesh = MeshId(root.public());
         assert!(load_signer(dir.path(), mesh).unwrap().is_none());
-        appoint_signer(dir.path(), &root, "web1".parse().unwrap()).unwrap();
+        create_signer(dir.path(), &root, "web1".parse().unwrap()).unwrap();
         assert!(load_signer(dir.path(), mesh).unwrap().is_some());
         let other = load_signer(dir.path(), MeshId([7; 32]));
         assert!(matches!(other, Err(KeyError::NoSigner(_))));
@@ -78,12 +74,12 @@ mod tests {
     #[test]
     fn a_new_signer_replaces_the_old_one_and_destroys_no_key() {
         let (dir, root) = (tempdir().unwrap(), SecretKey::from_seed([1; 32]));
-        let appoint = |name: &str| appoint_signer(dir.path(), &root, name.parse().unwrap());
+        let appoint = |name: &str| create_signer(dir.path(), &root, name.parse().unwrap());
         let [first, second, _] =
             ["first", "second", "third"].map(|it| appoint(it).unwrap().to_secret_text());
         let old = std::fs::read_to_string(dir.path().join("signing.old")).unwrap();
         assert_eq!(old, format!("{first}\n{second}\n"));
-        let present = load_signer(dir.path(), MeshId(root.public())).unwrap().unwrap();
-        assert_eq!(present.credential().name.as_str(), "third");
+        let current = load_signer(dir.path(), MeshId(root.public())).unwrap().unwrap();
+        assert_eq!(current.credential().name.as_str(), "third");
     }
 }

@@ -1,12 +1,12 @@
 //! Page that baton's sites show during the maintenance of a group. It never has the reason, which is for colleagues.
 
-use super::own_lines::OwnLines;
+use super::custom_directives::CustomDirectives;
 
 /// Name of the location with the page.
 pub const LOCATION: &str = "@baton-internal-maintenance";
 
 /// Line that keeps a request from the service.
-pub const REFUSAL: &str = "return 503;\n";
+pub const REJECT_DIRECTIVE: &str = "return 503;\n";
 
 const PAGE: &str = "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
     <title>Down for maintenance</title><body style=\"font-family:system-ui;text-align:center;margin-top:20vh\">\
@@ -21,6 +21,10 @@ pub fn location() -> String {
 }
 
 /// Returns the line that leads a refused request there, unless a person has pages for errors.
-pub fn error_page(own: &OwnLines) -> String {
-    if own.has(&["error_page"]) { String::new() } else { format!("error_page 503 {LOCATION};\n") }
+pub fn error_page(custom: &CustomDirectives) -> String {
+    if custom.has(&["error_page"]) {
+        String::new()
+    } else {
+        format!("error_page 503 {LOCATION};\n")
+    }
 }

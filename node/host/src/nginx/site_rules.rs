@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_spec::site::{ANY_DIRECTORY, SiteRules};
 
-use crate::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
-use crate::nginx::{HEAD, PAGE_FILES};
-use crate::site::{Site, include};
+use crate::nginx::custom_directives::{BODY_LIMIT, CustomDirectives, NginxContext, NginxDefault};
+use crate::nginx::{ASSET_EXTENSIONS, MANAGED_HEADER};
+use crate::site::{SiteKind, include_path};
 
 /// Name of the link beside the views that leads to the former one, while its pages may still be loading.
 pub const FORMER_VIEW: &str = "former";
@@ -41,27 +41,27 @@ const MEDIA_TYPES: [(&str, &str); 19] = [
     ("opus", "audio/ogg"),
 ];
 
-const FOR_FILES: [Setting; 4] = [
+const STATIC_DEFAULTS: [NginxDefault; 4] = [
     BODY_LIMIT,
-    Setting { yields_to: &["gzip_vary"], lines: "gzip_vary on;" },
-    Setting { yields_to: &["gzip_proxied"], lines: "gzip_proxied any;" },
-    Setting {
-        yields_to: &["gzip_types"],
+    NginxDefault { overridden_by: &["gzip_vary"], lines: "gzip_vary on;" },
+    NginxDefault { overridden_by: &["gzip_proxied"], lines: "gzip_proxied any;" },
+    NginxDefault {
+        overridden_by: &["gzip_types"],
         lines: "gzip_types text/css text/plain text/xml text/csv text/markdown text/javascript application/javascript application/json \
                 application/manifest+json application/xml application/rss+xml application/atom+xml application/wasm image/svg+xml font/ttf font/otf;",
     },
 ];
 
 /// The sizes of the buffers must fit each other, so each gives way to all that it depends on.
-const FOR_PHP: [Setting; 7] = [
+const PHP_DEFAULTS: [NginxDefault; 7] = [
     BODY_LIMIT,
-    Setting { yields_to: &["fastcgi_read_timeout"], lines: "fastcgi_read_timeout 1h;" },
-    Setting { yields_to: &["fastcgi_send_timeout"], lines: "fastcgi_send_timeout 1h;" },
+    NginxDefault { overridden_by: &["fastcgi_read_timeout"], lines: "fastcgi_read_timeout 1h;" },
+    NginxDefault { overridden_by: &["fastcgi_send_timeout"], lines: "fastcgi_send_timeout 1h;" },
     // Only then does nginx pass on what a script has flushed, while it still buffers for a slow client.
-    Setting { yields_to: &["fastcgi_keep_conn"], lines: "fastcgi_keep_conn on;" },
-    Setting { yields_to: &["fastcgi_buffers"], lines: "fastcgi_buffers 128 8k;" },
-    Setting {
-        yields_to: &[
+    NginxDefault { overridden_by: &["fastcgi_keep_conn"], lines: "fastcgi_keep_conn on;" },
+    NginxDefault { overridden_by: &["fastcgi_buffers"], lines: "fastcgi_buffers 128 8k;" },
+    NginxDefault {
+        overridden_by: &[
             "fastcgi_buffer_size",
             "fastcgi_buffers",
             "fastcgi_busy_buffers_size",
@@ -69,15 +69,15 @@ const FOR_PHP: [Setting; 7] = [
         ],
         lines: "fastcgi_buffer_size 64k; fastcgi_busy_buffers_size 64k; fastcgi_temp_file_write_size 1m;",
     },
-    Setting { yields_to: &["absolute_redirect"], lines: "absolute_redirect off;" },
+    NginxDefault { overridden_by: &["absolute_redirect"], lines: "absolute_redirect off;" },
 ];
 
 /// Facts that decide the texts.
-pub struct Facts<'a> {
+pub struct SiteIncludes<'a> {
     /// Group of the site.
     pub group: &'a GroupName,
     /// Kind of the site.
-    pub kind: Site,
+    pub kind: SiteKind,
     /// Rules of the release in service, or of the one that is about to be.
     pub rules: &'a SiteRules,
     /// Release that is about to be replaced, with its rules.
@@ -85,76 +85,84 @@ pub struct Facts<'a> {
     /// Addresses whose word on a client counts; `None` if the group has no balancer that baton knows.
     pub proxies: Option<&'a BTreeSet<IpAddr>>,
     /// Lines of a person for the site.
-    pub own: &'a OwnLines,
+    pub custom: &'a CustomDirectives,
     /// Whether users get the page of a maintenance.
-    pub is_closed: bool,
+    pub is_in_maintenance: bool,
 }
 
-impl Facts<'_> {
+impl SiteIncludes<'_> {
     /// Returns the files with their texts.
     pub fn files(&self) -> Vec<(PathBuf, String)> {
-        let text = |lines: Vec<&str>| format!("{HEAD}{}\n", lines.join("\n"));
-        let settings =
-            format!("include {}/*.fastcgi;\n", crate::site::own_lines(self.group).display());
-        let php = (self.kind == Site::Php)
-            .then(|| (include(self.group, "php"), text(self.own.remaining(&FOR_PHP)) + &settings));
+        let text = |lines: Vec<&str>| format!("{MANAGED_HEADER}{}\n", lines.join("\n"));
+        let settings = format!(
+            "include {}/*.fastcgi;\n",
+            crate::site::snippets_directory(self.group).display()
+        );
+        let php = (self.kind == SiteKind::Php).then(|| {
+            (
+                include_path(self.group, "php"),
+                text(self.custom.applicable_defaults(&PHP_DEFAULTS)) + &settings,
+            )
+        });
         let always = [
-            (include(self.group, "files"), text(self.for_files())),
-            (include(self.group, "rules"), self.for_server()),
+            (include_path(self.group, "files"), text(self.static_directives())),
+            (include_path(self.group, "rules"), self.server_directives()),
         ];
         php.into_iter().chain(always).collect()
     }
 
-    fn for_files(&self) -> Vec<&'static str> {
-        let own = self.own;
-        let mut lines = own.remaining(&FOR_FILES);
-        lines.extend((!own.has_in_site(&["gzip"])).then_some("gzip on;"));
-        lines.extend((!own.has(&["absolute_redirect"])).then_some("absolute_redirect off;"));
-        let names_caching = own.has(&["expires"])
-            || [Place::Http, Place::Server]
+    fn static_directives(&self) -> Vec<&'static str> {
+        let custom = self.custom;
+        let mut lines = custom.applicable_defaults(&STATIC_DEFAULTS);
+        lines.extend((!custom.has_in_site(&["gzip"])).then_some("gzip on;"));
+        lines.extend((!custom.has(&["absolute_redirect"])).then_some("absolute_redirect off;"));
+        let has_caching = custom.has(&["expires"])
+            || [NginxContext::Http, NginxContext::Server]
                 .into_iter()
-                .any(|place| own.has_header(place, "add_header", "Cache-Control"));
+                .any(|context| custom.has_header(context, "add_header", "Cache-Control"));
         // `add_header` would turn off the headers that a person adds further out.
-        lines.extend((!names_caching).then_some("expires $baton_expires;"));
+        lines.extend((!has_caching).then_some("expires $baton_expires;"));
         lines
     }
 
-    fn for_server(&self) -> String {
-        let mut text = HEAD.to_owned();
-        let own = self.own;
-        let root = (!own.has_in_site(&["root"])).then_some("root $baton_root;");
+    fn server_directives(&self) -> String {
+        let mut text = MANAGED_HEADER.to_owned();
+        let custom = self.custom;
+        let root = (!custom.has_in_site(&["root"])).then_some("root $baton_root;");
         // A person's locations, such as one for a directory, redirect with the inner port otherwise.
         let redirects =
-            (!own.has_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
-        for line in root.into_iter().chain(redirects).chain(own.request_head()) {
+            (!custom.has_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
+        for line in root.into_iter().chain(redirects).chain(custom.request_header_defaults()) {
             let _ = writeln!(text, "{line}");
         }
-        let unknown = MEDIA_TYPES.iter().filter(|(ending, _)| !own.knows_ending(ending));
-        let unknown = String::from_iter(unknown.map(|(ending, name)| format!(" {name} {ending};")));
+        let unknown =
+            MEDIA_TYPES.iter().filter(|(extension, _)| !custom.knows_extension(extension));
+        let unknown =
+            String::from_iter(unknown.map(|(extension, name)| format!(" {name} {extension};")));
         if !unknown.is_empty() {
             // A block with `types` inherits none.
-            let usual = if own.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
+            let usual = if custom.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
             let _ = writeln!(text, "{usual}types {{{unknown} }}");
         }
-        if self.is_closed {
+        if self.is_in_maintenance {
             // Probes come from this machine, and unlike a proxy beside nginx, they name no client.
             let _ = writeln!(
                 text,
                 "{}{}set $baton_asker $remote_addr$http_x_forwarded_for;\nif ($baton_asker !~ '^(127\\.0\\.0\\.1|::1)$') {{ return 503; }}",
                 super::maintenance::location(),
-                super::maintenance::error_page(own)
+                super::maintenance::error_page(custom)
             );
         }
-        text += &self.release_lines();
-        if own.has_in_site(&["index", "autoindex"]) {
+        text += &self.release_directives();
+        if custom.has_in_site(&["index", "autoindex"]) {
             text += "if (-d $request_filename) { set $baton_directory yes; }\n";
         }
         let _ = writeln!(
             text,
-            "if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_expires off; set $baton_fallback $baton_front; }}"
+            "if ($uri ~* \"\\.({ASSET_EXTENSIONS})$\") {{ set $baton_expires off; set $baton_fallback $baton_front; }}"
         );
-        if self.kind == Site::Php {
-            text += &self.proxy_lines();
+        if self.kind == SiteKind::Php {
+            text += &self.proxy_directives();
         }
         text
     }
@@ -163,7 +171,7 @@ impl Facts<'_> {
     ///
     /// During a switch, each request takes the rules of the release that the directory has led to. So no moment has the files of one
     /// release with the root of the other.
-    fn release_lines(&self) -> String {
+    fn release_directives(&self) -> String {
         let former = self.former.filter(|(_, rules)| *rules != self.rules);
         let releases =
             [("present", self.rules)].into_iter().chain(former.map(|(_, rules)| ("former", rules)));
@@ -189,14 +197,14 @@ impl Facts<'_> {
         let _ = writeln!(
             text,
             "set $baton_former /dev/null;\n\
-             if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_former $baton_site/../{FORMER_VIEW}; }}\n\
+             if ($uri ~* \"\\.({ASSET_EXTENSIONS})$\") {{ set $baton_former $baton_site/../{FORMER_VIEW}; }}\n\
              if ($baton_site !~ \"\\.baton/[^/]+$\") {{ set $baton_former /dev/null; }}\n\
              if ($http_user_agent ~ ^baton-visit) {{ set $baton_former /dev/null; }}\n\
              if (-e $baton_site$baton_prefix$uri) {{ set $baton_former /dev/null; }}\n\
              if (-f $baton_former$baton_prefix$uri) {{ set $baton_site $baton_former; }}\n\
              set $baton_root $baton_site$baton_prefix;"
         );
-        if self.kind == Site::Php {
+        if self.kind == SiteKind::Php {
             // nginx looks for a directory's index only with these methods.
             text += "set $baton_index '';\n\
                      if ($request_method !~ ^(GET|HEAD|POST)$) { set $baton_index $request_filename/index.php; }\n\
@@ -214,15 +222,15 @@ impl Facts<'_> {
             let _ = writeln!(
                 text,
                 "if ($baton_path ~* \"^{name}/{}(/|$)\") {{ return 403; }}",
-                pattern(entry)
+                closed_path_regex(entry)
             );
         }
         text
     }
 
-    fn proxy_lines(&self) -> String {
+    fn proxy_directives(&self) -> String {
         // With these, nginx has put the client in place of the balancer already.
-        let has_real_ip = self.own.has(&["set_real_ip_from"]);
+        let has_real_ip = self.custom.has(&["set_real_ip_from"]);
         let peer = if has_real_ip { "$realip_remote_addr" } else { "$remote_addr" };
         let mut text = String::new();
         if let Some(proxies) = self.proxies {
@@ -242,7 +250,7 @@ impl Facts<'_> {
 }
 
 /// Returns the regular expression for an entry of `closed`. Each byte but a letter or a digit is escaped, so the entry stays text.
-fn pattern(entry: &str) -> String {
+fn closed_path_regex(entry: &str) -> String {
     let (start, path) =
         entry.strip_prefix(ANY_DIRECTORY).map_or(("", entry), |rest| ("(?s:.*/)?", rest));
     let escaped = path.bytes().map(|byte| match byte {
@@ -261,9 +269,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_path_cannot_end_its_line() {
+    fn closed_path_cannot_inject_directives() {
         assert_eq!(
-            pattern("**/a\") { root /; $*.b"),
+            closed_path_regex("**/a\") { root /; $*.b"),
             r"(?s:.*/)?a\x22\x29\x20\x7b\x20root\x20/\x3b\x20\x24[^/]*\.b"
         );
     }

@@ -6,20 +6,20 @@ use std::path::PathBuf;
 use baton_base::id::GroupName;
 use baton_rollout::cluster::document::site::SiteSettings;
 
-use crate::line_files::{domain_directory, text_at};
-use crate::site::{self, Site};
+use crate::site::{self, SiteKind};
+use crate::snippet_files::{domain_directory, read_snippet};
 
 /// Beginning of the files' names.
-pub const STEM: &str = "baton-settings.";
+pub const SETTINGS_FILE_PREFIX: &str = "baton-settings.";
 
-const HEAD: &str = "# baton writes this file from the group's settings: baton group show\n";
+const FILE_HEADER: &str = "# baton writes this file from the group's settings: baton group show\n";
 
 /// Lines with which nginx takes the client's address from a trusted proxy.
-const CLIENT_HEADER: &str = "real_ip_header X-Forwarded-For;\nreal_ip_recursive on;\n";
+const REAL_IP_DIRECTIVES: &str = "real_ip_header X-Forwarded-For;\nreal_ip_recursive on;\n";
 
 /// Place of an nginx on the way of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Hop {
+pub enum NginxHop {
     /// A balancer with the domains.
     Domain,
     /// A server's own nginx behind an outer balancer.
@@ -27,24 +27,24 @@ pub enum Hop {
     /// The site that serves the files.
     Site {
         /// Programs of the site.
-        kind: Site,
+        kind: SiteKind,
         /// Whether no nginx of baton is in front of it.
         is_first: bool,
     },
 }
 
-impl Hop {
+impl NginxHop {
     /// Returns the directory of the own lines.
     pub fn directory(self, group: &GroupName) -> PathBuf {
         if matches!(self, Self::Site { .. }) {
-            site::own_lines(group)
+            site::snippets_directory(group)
         } else {
             domain_directory(group)
         }
     }
 
     /// Returns the lines for the block `server`.
-    pub fn lines(
+    pub fn server_directives(
         self,
         SiteSettings { request_timeout, max_upload, cdn, .. }: &SiteSettings,
     ) -> String {
@@ -57,41 +57,43 @@ impl Hop {
         }));
         if !cdn.is_empty() && !matches!(self, Self::Site { is_first: false, .. }) {
             text.extend(cdn.iter().map(|network| format!("set_real_ip_from {network};\n")));
-            text.extend((self != Self::Behind).then_some(CLIENT_HEADER));
+            text.extend((self != Self::Behind).then_some(REAL_IP_DIRECTIVES));
         }
         text
     }
 
-    fn php_lines(self, settings: &SiteSettings) -> String {
+    fn php_directives(self, settings: &SiteSettings) -> String {
         let sizes = settings
             .max_upload
             .map(|size| format!("upload_max_filesize={0}K\\npost_max_size={0}K", size.kibibytes));
         let time =
             settings.request_timeout.map(|time| format!("max_execution_time={}", time.0.as_secs()));
         let values = Vec::from_iter(sizes.into_iter().chain(time)).join("\\n");
-        let is_read = matches!(self, Self::Site { kind: Site::Php, .. }) && !values.is_empty();
+        let is_read = matches!(self, Self::Site { kind: SiteKind::Php, .. }) && !values.is_empty();
         String::from_iter(is_read.then(|| format!("fastcgi_param PHP_VALUE \"{values}\";\n")))
     }
 
     /// Returns the files that differ on this server, each with its right text; `None` for one that is to go. Blocks.
-    pub fn differing(
+    pub fn outdated_files(
         self,
         group: &GroupName,
         settings: &SiteSettings,
     ) -> Vec<(PathBuf, Option<String>)> {
-        let files = [("conf", self.lines(settings)), ("fastcgi", self.php_lines(settings))].map(
-            |(ending, lines)| {
-                (
-                    self.directory(group).join(format!("{STEM}{ending}")),
-                    (!lines.is_empty()).then(|| format!("{HEAD}{lines}")),
-                )
-            },
-        );
-        files.into_iter().filter(|(path, text)| text_at(path) != *text).collect()
+        let files = [
+            ("conf", self.server_directives(settings)),
+            ("fastcgi", self.php_directives(settings)),
+        ]
+        .map(|(extension, lines)| {
+            (
+                self.directory(group).join(format!("{SETTINGS_FILE_PREFIX}{extension}")),
+                (!lines.is_empty()).then(|| format!("{FILE_HEADER}{lines}")),
+            )
+        });
+        files.into_iter().filter(|(path, text)| read_snippet(path) != *text).collect()
     }
 
     /// Returns the places of a server that `serves` a group of this `kind`, or `balances` it.
-    pub fn all(
+    pub fn for_server(
         kind: Option<baton_rollout::cluster::settings::definition::GroupKind>,
         (has_domains, is_behind): (bool, bool),
         (serves, balances): (bool, bool),

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 32;
 const QUOTED_CHARS_MAX: usize = 200;
 
 /// Files of one nginx with their texts, the main one first.
-pub type Texts = Vec<(PathBuf, String)>;
+pub type ConfigFiles = Vec<(PathBuf, String)>;
 
 /// Directive with its block. The directives of an included file follow the `include`.
 #[derive(Clone, Debug)]
@@ -35,13 +35,13 @@ impl<'a> Directive<'a> {
     }
 
     /// Returns the directives of this name in the block.
-    pub fn all(&self, name: &'static str) -> impl Iterator<Item = &Self> {
+    pub fn children_named(&self, name: &'static str) -> impl Iterator<Item = &Self> {
         self.block.iter().filter(move |it| it.word(0) == name)
     }
 
     /// Returns the line of the block that includes this file, itself or through another one.
-    pub fn include_of(&self, file: &Path) -> Option<&Self> {
-        let mut includes = self.all("include");
+    pub fn find_include(&self, file: &Path) -> Option<&Self> {
+        let mut includes = self.children_named("include");
         let named = includes.find(|it| file.ends_with(it.word(1)));
         // A pattern shows only by the directives that follow it.
         let first = || self.block.iter().position(|it| it.file == file);
@@ -50,7 +50,7 @@ impl<'a> Directive<'a> {
 
     /// Returns whether the block includes this file.
     pub fn includes(&self, file: &Path) -> bool {
-        self.include_of(file).is_some()
+        self.find_include(file).is_some()
     }
 
     /// Returns the directive as one line.
@@ -60,8 +60,8 @@ impl<'a> Directive<'a> {
     }
 
     /// Returns all directives below this one.
-    pub fn below(&self) -> Vec<&Self> {
-        self.block.iter().flat_map(|it| [it].into_iter().chain(it.below())).collect()
+    pub fn descendants(&self) -> Vec<&Self> {
+        self.block.iter().flat_map(|it| [it].into_iter().chain(it.descendants())).collect()
     }
 }
 
@@ -73,34 +73,35 @@ impl fmt::Display for Directive<'_> {
 }
 
 /// Returns the whole configuration as one block.
-pub fn read(texts: &Texts) -> Directive<'_> {
-    let (file, text) = texts.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
-    let block = Reader { texts, file, text, at: 0, counted: (0, 1) }.block(0);
+pub fn parse(config_files: &ConfigFiles) -> Directive<'_> {
+    let (file, text) =
+        config_files.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
+    let block = Parser { texts: config_files, file, text, offset: 0, counted: (0, 1) }.block(0);
     Directive { file, line: 0, span: 0..0, words: Vec::new(), block }
 }
 
-struct Reader<'a> {
-    texts: &'a Texts,
+struct Parser<'a> {
+    texts: &'a ConfigFiles,
     file: &'a Path,
     text: &'a str,
-    at: usize,
+    offset: usize,
     /// Place up to which lines are counted, and the number of its line.
     counted: (usize, usize),
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Parser<'a> {
     fn block(&mut self, depth: usize) -> Vec<Directive<'a>> {
         let (mut all, mut words, mut start) = (Vec::new(), Vec::new(), 0);
-        while let Some(token) = self.token().filter(|it| *it != "}") {
+        while let Some(token) = self.next_token().filter(|it| *it != "}") {
             if words.is_empty() {
-                start = self.at - token.len();
+                start = self.offset - token.len();
             }
             if token != ";" && token != "{" {
                 words.push(token);
                 continue;
             }
             let (line, span, goes_deeper) =
-                (self.line_of(start), start..self.at, depth < DEPTH_MAX);
+                (self.line_at(start), start..self.offset, depth < DEPTH_MAX);
             let block =
                 if token == "{" && goes_deeper { self.block(depth + 1) } else { Vec::new() };
             let directive =
@@ -113,37 +114,38 @@ impl<'a> Reader<'a> {
         all
     }
 
-    fn line_of(&mut self, place: usize) -> usize {
+    fn line_at(&mut self, offset: usize) -> usize {
         let (from, line) = self.counted;
-        let passed = self.text.get(from..place).unwrap_or_default();
-        self.counted = (place.max(from), line + passed.matches('\n').count());
+        let passed = self.text.get(from..offset).unwrap_or_default();
+        self.counted = (offset.max(from), line + passed.matches('\n').count());
         self.counted.1
     }
 
     fn included(&self, pattern: &str, depth: usize) -> Vec<Directive<'a>> {
-        let (texts, main) = (self.texts, self.texts.first().and_then(|(file, _)| file.parent()));
+        let (config_files, main) =
+            (self.texts, self.texts.first().and_then(|(file, _)| file.parent()));
         let pattern = main.unwrap_or(Path::new("")).join(pattern);
         let glob =
             globset::GlobBuilder::new(&pattern.to_string_lossy()).literal_separator(true).build();
         let glob = glob.ok().map(|it| it.compile_matcher());
-        let is_meant =
+        let is_match =
             |file: &Path| file == pattern || glob.as_ref().is_some_and(|it| it.is_match(file));
-        let files = texts.iter().filter(|(file, _)| is_meant(file) && file != self.file);
+        let files = config_files.iter().filter(|(file, _)| is_match(file) && file != self.file);
         files
             .flat_map(|(file, text)| {
-                Self { texts, file, text, at: 0, counted: (0, 1) }.block(depth)
+                Self { texts: config_files, file, text, offset: 0, counted: (0, 1) }.block(depth)
             })
             .collect()
     }
 
     /// Returns the next word, or one of `;`, `{` and `}`.
-    fn token(&mut self) -> Option<&'a str> {
-        let mut rest = self.text.get(self.at..)?.trim_ascii_start();
+    fn next_token(&mut self) -> Option<&'a str> {
+        let mut rest = self.text.get(self.offset..)?.trim_ascii_start();
         while rest.starts_with('#') {
             rest = rest.split_once('\n')?.1.trim_ascii_start();
         }
         let token = rest.get(..token_length(rest.as_bytes())?)?;
-        self.at = self.text.len() - rest.len() + token.len();
+        self.offset = self.text.len() - rest.len() + token.len();
         Some(token)
     }
 }

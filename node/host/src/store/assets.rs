@@ -15,10 +15,10 @@ use rustix::io::Errno;
 
 use super::Store;
 use baton_files::error::StoreError;
-use baton_files::error::{At, in_tree};
+use baton_files::error::{IoContext, path_in_tree};
 
 /// Flags with which a directory of a release is opened. A link in its place could lead a static file among the programs.
-const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIRECTORY_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 impl Store {
     /// Gives each of two releases the static files of the other, in the directories that `new` names. A release keeps its own
@@ -54,21 +54,23 @@ impl Store {
         to: ReleaseId,
     ) -> Result<bool, StoreError> {
         let (source, target, manifest) = (self.tree(from)?, self.tree(to)?, self.manifest(from)?);
-        let (own, assets) =
+        let (target_manifest, assets) =
             (self.manifest(to)?, manifest.entries().iter().filter(|it| is_asset(directories, it)));
-        let lacking = Vec::from_iter(assets.filter(|it| own.get(it.path.as_str()).is_none()));
-        for entry in &lacking {
+        let missing =
+            Vec::from_iter(assets.filter(|it| target_manifest.get(it.path.as_str()).is_none()));
+        for entry in &missing {
             link(&source, &target, &entry.path)
-                .at("add the static file", &in_tree(&target, &entry.path))?;
+                .at("add the static file", &path_in_tree(&target, &entry.path))?;
         }
-        Ok(!lacking.is_empty())
+        Ok(!missing.is_empty())
     }
 }
 
 /// Hidden files are left out: a framework such as Sprockets takes any file of a certain name for its own list of assets.
 fn is_asset(directories: &[SafePath], entry: &ManifestEntry) -> bool {
-    let mut below =
-        directories.iter().filter_map(|it| entry.path.as_str().strip_prefix(it.as_str()));
+    let mut below = directories
+        .iter()
+        .filter_map(|directory| entry.path.as_str().strip_prefix(directory.as_str()));
     matches!(entry.kind, EntryKind::File { .. })
         && below.any(|rest| rest.starts_with('/') && !rest.contains("/."))
 }
@@ -76,11 +78,13 @@ fn is_asset(directories: &[SafePath], entry: &ManifestEntry) -> bool {
 fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
     let mut directories = path.components();
     let name = directories.next_back().unwrap_or_default();
-    let (mut from, mut to) =
-        (open(source, DIRECTORY, Mode::empty())?, open(target, DIRECTORY, Mode::empty())?);
+    let (mut from, mut to) = (
+        open(source, DIRECTORY_FLAGS, Mode::empty())?,
+        open(target, DIRECTORY_FLAGS, Mode::empty())?,
+    );
     for directory in directories {
-        from = openat(&from, directory, DIRECTORY, Mode::empty())?;
-        to = match enter(&to, directory) {
+        from = openat(&from, directory, DIRECTORY_FLAGS, Mode::empty())?;
+        to = match open_or_create_dir(&to, directory) {
             Err(Errno::NOTDIR | Errno::LOOP) => return Ok(()), // the release has something else of this name
             entered => entered?,
         };
@@ -92,11 +96,11 @@ fn link(source: &Path, target: &Path, path: &SafePath) -> io::Result<()> {
 }
 
 /// Opens a directory, and makes it first if necessary.
-fn enter(parent: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
+fn open_or_create_dir(parent: &OwnedFd, name: &str) -> Result<OwnedFd, Errno> {
     let mode = Mode::from(0o755);
     let made = mkdirat(parent, name, mode);
     made.or_else(|error| if error == Errno::EXIST { Ok(()) } else { Err(error) })?;
-    let directory = openat(parent, name, DIRECTORY, Mode::empty())?;
+    let directory = openat(parent, name, DIRECTORY_FLAGS, Mode::empty())?;
     if made.is_ok() {
         fchmod(&directory, mode)?; // whatever the daemon's umask is
     }

@@ -13,15 +13,15 @@ use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, matches_pieces
 use baton_rollout::agent::releases::CheckScope;
 
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
-use super::{Store, disk, header_of, read_header, read_manifest};
-use crate::anchor::Anchor;
+use super::{Store, decode_header, disk, read_header, read_manifest};
+use crate::dir_handle::DirHandle;
 use baton_files::error::StoreError;
-use baton_files::error::{At, in_tree};
+use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Mode of a directory while its entries are replaced.
-const OPEN_MODE: u32 = 0o755;
+const WRITABLE_DIR_MODE: u32 = 0o755;
 
 impl Store {
     /// Hashes all files of a staged release. Returns the paths that differ from its manifest. If there are any, the release can be
@@ -33,39 +33,39 @@ impl Store {
         let dir = self.release_dir(release)?;
         let tree = dir.join(TREE);
         let damaged = match read_manifest(&dir, release) {
-            Ok(manifest) => paths(&tree, &self.damaged(&tree, &manifest, CheckScope::All)),
+            Ok(manifest) => paths(&tree, &self.damaged_entries(&tree, &manifest, CheckScope::All)),
             Err(_) => vec![dir.join(MANIFEST)],
         };
-        Ok(self.note_damage(release, damaged))
+        Ok(self.record_damage(release, damaged))
     }
 
     /// Like [`Self::check`], but does not read a file again that is unchanged since it was hashed.
     ///
     /// # Errors
     /// The release is not staged.
-    pub fn check_doubtful(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
+    pub fn check_changed(&self, release: ReleaseId) -> Result<Vec<PathBuf>, StoreError> {
         let dir = self.release_dir(release)?;
         let tree = self.staged_tree(release).ok();
         let Some(tree) = tree.filter(|_| has_manifest(&dir, release)) else {
             return self.check(release);
         };
-        let damaged = self.damaged(&tree.dir, &tree.manifest, CheckScope::Unverified);
-        Ok(self.note_damage(release, paths(&tree.dir, &damaged)))
+        let damaged = self.damaged_entries(&tree.dir, &tree.manifest, CheckScope::Unverified);
+        Ok(self.record_damage(release, paths(&tree.dir, &damaged)))
     }
 
     /// Returns the entries that differ from the manifest, and those below them.
-    fn damaged<'a>(
+    fn damaged_entries<'a>(
         &self,
         tree: &Path,
         manifest: &'a Manifest,
         scope: CheckScope,
     ) -> Vec<&'a ManifestEntry> {
-        let tree = Anchor::open(&tree.join("."));
-        let findings = parallel::map_items(manifest.entries(), |entry| {
+        let tree = DirHandle::open(&tree.join("."));
+        let results = parallel::map_items(manifest.entries(), |entry| {
             Ok::<_, ()>(tree.as_ref().is_ok_and(|tree| self.is_intact(tree, entry, scope)))
         });
         let mut damaged = BTreeMap::new();
-        for (entry, is_intact) in manifest.entries().iter().zip(findings.unwrap_or_default()) {
+        for (entry, is_intact) in manifest.entries().iter().zip(results.unwrap_or_default()) {
             // Content that is found through a link in the place of its directory would vanish with that link.
             if !is_intact || entry.path.parent().is_some_and(|parent| damaged.contains_key(parent))
             {
@@ -75,7 +75,7 @@ impl Store {
         damaged.into_values().collect()
     }
 
-    fn note_damage(&self, release: ReleaseId, damaged: Vec<PathBuf>) -> Vec<PathBuf> {
+    fn record_damage(&self, release: ReleaseId, damaged: Vec<PathBuf>) -> Vec<PathBuf> {
         if !damaged.is_empty() {
             self.state().damaged.insert(release);
         }
@@ -83,7 +83,7 @@ impl Store {
     }
 
     /// Replaces what is damaged in the release at `to` with its counterpart in the complete and synced copy at `from`.
-    pub(super) fn mend(
+    pub(super) fn repair(
         &self,
         from: &Path,
         to: &Path,
@@ -96,7 +96,7 @@ impl Store {
         disk::sync_dir(to)?;
         let numbered = (1..=u32::MAX).map(|number| to.join(DAMAGED).join(number.to_string()));
         let unused = numbered.filter(|dir| !dir.exists());
-        let damaged = self.damaged(&to.join(TREE), manifest, CheckScope::Unverified);
+        let damaged = self.damaged_entries(&to.join(TREE), manifest, CheckScope::Unverified);
         // A directory comes before its content.
         for (entry, aside) in damaged.into_iter().zip(unused) {
             replace(from, to, entry, &aside)?;
@@ -107,23 +107,23 @@ impl Store {
 }
 
 fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
-    entries.iter().map(|it| in_tree(tree, &it.path)).collect()
+    entries.iter().map(|it| path_in_tree(tree, &it.path)).collect()
 }
 
 /// Returns whether the header and the manifest in `dir` are those of the release, without decoding the manifest.
 fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
-    let header = read_header(dir, release).and_then(|signed| header_of(release, &signed));
-    header.is_ok_and(|it| {
-        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| matches_pieces(&frame, &it.manifest))
+    let header = read_header(dir, release).and_then(|signed| decode_header(release, &signed));
+    header.is_ok_and(|decoded| {
+        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| matches_pieces(&frame, &decoded.manifest))
     })
 }
 
 /// Puts one entry of the release at `from` in the place of the damaged one in `to`, which moves to `aside`.
 fn replace(from: &Path, to: &Path, entry: &ManifestEntry, aside: &Path) -> Result<(), StoreError> {
-    let [good, bad] = [from, to].map(|dir| in_tree(&dir.join(TREE), &entry.path));
+    let [good, bad] = [from, to].map(|dir| path_in_tree(&dir.join(TREE), &entry.path));
     let (Some(good_parent), Some(parent)) = (good.parent(), bad.parent()) else { return Ok(()) };
     let mode = good_parent.metadata().at("look at", good_parent)?.mode();
-    [good_parent, parent].iter().try_for_each(|dir| disk::set_mode(dir, OPEN_MODE))?;
+    [good_parent, parent].iter().try_for_each(|dir| disk::set_mode(dir, WRITABLE_DIR_MODE))?;
     if let Ok(old) = bad.symlink_metadata() {
         lchown(&good, Some(old.uid()), Some(old.gid())).at("change the owner of", &good)?;
         set_aside(&bad, aside, entry)?;

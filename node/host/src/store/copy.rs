@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use baton_base::id::ReleaseId;
 
-use super::files::Files;
+use super::file_cache::FileCache;
 use super::layout::TREE;
-use super::prepare::make_dirs;
 use super::read_manifest;
-use super::seal::finish;
-use super::serve::read_any;
+use super::reuse::make_dirs;
+use super::seal::finalize_tree;
+use super::serve::read_intact_chunk;
 use super::tree::Tree;
 use baton_files::error::StoreError;
 use baton_files::parallel;
@@ -29,15 +29,18 @@ pub fn copy_release(
     let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
     let manifest = Arc::new(read_manifest(dir, release)?);
     let [from, to] =
-        [dir.join(TREE), to.to_owned()].map(|it| Tree::new(release, it, Arc::clone(&manifest)));
+        [dir.join(TREE), to.to_owned()].map(|root| Tree::new(release, root, Arc::clone(&manifest)));
     make_dirs(&to.dir, manifest.entries())?;
-    let files = Files::default();
-    parallel::map(from.chunks() as usize, |index| {
+    let files = FileCache::default();
+    parallel::map_indices(from.chunk_count() as usize, |index| {
         if stop.load(Ordering::Relaxed) {
             return Err(StoreError::Interrupted);
         }
-        let bytes = read_any(&from, &files, index as u32)?;
-        to.chunk(index as u32)?.1.iter().try_for_each(|place| to.write(&files, *place, &bytes))
+        let bytes = read_intact_chunk(&from, &files, index as u32)?;
+        to.chunk(index as u32)?
+            .1
+            .iter()
+            .try_for_each(|location| to.write(&files, *location, &bytes))
     })?;
-    finish(&to.dir, &manifest, &[])
+    finalize_tree(&to.dir, &manifest, &[])
 }

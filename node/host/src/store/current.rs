@@ -8,7 +8,7 @@ use baton_base::id::ReleaseId;
 
 use super::layout::{Layout, TREE};
 use super::{Store, disk};
-use baton_files::error::At;
+use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
 /// Returns the release whose files lie in `tree`, which may be a path on another mount of the file system.
@@ -17,7 +17,7 @@ pub fn release_of_tree(tree: &Path) -> Option<ReleaseId> {
 }
 
 /// Returns the stored files of another release of the service that has a release in `tree`.
-pub fn tree_beside(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
+pub fn sibling_tree(tree: &Path, release: ReleaseId) -> Option<PathBuf> {
     Some(tree.parent()?.with_file_name(release.to_string()).join(TREE))
 }
 
@@ -30,7 +30,7 @@ impl Store {
         self.set_current_in(name, release, Path::new(TREE))
     }
 
-    /// Like [`Self::set_current`], for a [mountable](Self::mountable) `tree` of the release.
+    /// Like [`Self::set_current`], for a [mountable](Self::mountable_tree) `tree` of the release.
     pub fn set_current_in(
         &self,
         name: &str,
@@ -46,7 +46,7 @@ impl Store {
             disk::remove_file(&new)?;
         }
         let target = Layout::link(&staged.service, release);
-        disk::make_link(&new, &target.with_file_name(tree.file_name().unwrap_or_default()))?;
+        disk::ensure_symlink(&new, &target.with_file_name(tree.file_name().unwrap_or_default()))?;
         disk::rename(&new, &link)?;
         disk::sync_dir(&currents)
     }

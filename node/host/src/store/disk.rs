@@ -10,22 +10,22 @@ use baton_base::path::SafePath;
 use rustix::fs::{AtFlags, unlinkat};
 
 #[cfg(test)]
-use super::power_cut::{Change, note};
-use crate::anchor::Anchor;
+use super::power_cut::{DiskChange, record_change};
+use crate::dir_handle::DirHandle;
 use crate::hash_cache::HashCache;
 use crate::kernel;
 pub(super) use crate::kernel::await_writeback;
-use baton_files::access::{Access, new_directory_in, new_file_with};
-use baton_files::error::{At, StoreError};
-use baton_files::file::{Replacement, Step};
-use baton_files::walk::entries;
+use baton_files::access::{FileAccess, create_directory_at, create_file_at};
+use baton_files::error::{IoContext, StoreError};
+use baton_files::file::{AtomicWriter, ReplaceStep};
+use baton_files::walk::sorted_entries;
 
 /// Mode of everything that is not complete yet. No other user needs access to it.
-const PRIVATE_FILE: u32 = Access::Private.file_mode();
-const PRIVATE_DIR: u32 = Access::Private.directory_mode();
+const PRIVATE_FILE: u32 = FileAccess::Private.file_mode();
+const PRIVATE_DIR: u32 = FileAccess::Private.directory_mode();
 
 /// Block size. Smaller runs of zeros do not become holes.
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
 /// Smallest write whose writeback starts at once. Smaller ones wait for the sync at the end.
 pub(super) const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
@@ -34,7 +34,7 @@ pub(super) const WRITEBACK_BYTES_MIN: usize = 16 * 1024;
 pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|dir| dir.sync_all()).at("sync the directory", path)?;
     #[cfg(test)]
-    note(Change::Sync(path.to_owned()));
+    record_change(DiskChange::Sync(path.to_owned()));
     Ok(())
 }
 
@@ -42,41 +42,41 @@ pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
 pub(super) fn sync(file: &File, path: &Path) -> Result<(), StoreError> {
     file.sync_all().at("sync", path)?;
     #[cfg(test)]
-    note(Change::Sync(path.to_owned()));
+    record_change(DiskChange::Sync(path.to_owned()));
     Ok(())
 }
 
 /// Makes everything durable in the file system that holds `path`.
-pub(super) fn sync_all(path: &Path) -> Result<(), StoreError> {
+pub(super) fn sync_file_system(path: &Path) -> Result<(), StoreError> {
     let file = File::open(path).at("open", path)?;
     kernel::sync_file_system(&file).at("sync the file system of", path)?;
     #[cfg(test)]
-    note(Change::SyncAll(path.to_owned()));
+    record_change(DiskChange::SyncAll(path.to_owned()));
     Ok(())
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to).at("move into place", to)?;
     #[cfg(test)]
-    note(Change::Rename(from.to_owned(), to.to_owned()));
+    record_change(DiskChange::Rename(from.to_owned(), to.to_owned()));
     Ok(())
 }
 
 pub(super) fn remove_file(path: &Path) -> Result<(), StoreError> {
     fs::remove_file(path).at("remove", path)?;
     #[cfg(test)]
-    note(Change::Remove(path.to_owned()));
+    record_change(DiskChange::Remove(path.to_owned()));
     Ok(())
 }
 
 /// Removes the files below a directory, so that their other names keep their hashes.
 pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
-    fn remove_in(dir: &Anchor, hashes: &HashCache) -> io::Result<()> {
+    fn remove_in(dir: &DirHandle, hashes: &HashCache) -> io::Result<()> {
         for entry in dir.entries()? {
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             if kind.is_dir() {
-                let inner = Anchor::open(&dir.join(&name))?;
-                if inner.is_on_mount_of(dir)? {
+                let inner = DirHandle::open(&dir.join(&name))?;
+                if inner.is_on_same_mount(dir)? {
                     remove_in(&inner, hashes)?;
                 }
             } else if kind.is_file() {
@@ -86,35 +86,35 @@ pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
         }
         Ok(())
     }
-    remove_in(&Anchor::open(path)?, hashes)
+    remove_in(&DirHandle::open(path)?, hashes)
 }
 
 /// Removes a directory with all its content, even where the modes in it forbid that.
 pub(super) fn remove_tree(path: &Path) -> Result<(), StoreError> {
     match baton_files::remove::tree(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            unlock(path)?;
+            make_dirs_writable(path)?;
             baton_files::remove::tree(path).at("remove", path)?;
         }
         removed => removed.at("remove", path)?,
     }
     #[cfg(test)]
-    note(Change::Remove(path.to_owned()));
+    record_change(DiskChange::Remove(path.to_owned()));
     Ok(())
 }
 
-fn unlock(path: &Path) -> Result<(), StoreError> {
+fn make_dirs_writable(path: &Path) -> Result<(), StoreError> {
     let mut dirs = vec![path.to_owned()];
     while let Some(dir) = dirs.pop() {
         set_mode(&dir, PRIVATE_DIR)?;
         let is_dir = |path: &std::path::PathBuf| path.symlink_metadata().is_ok_and(|m| m.is_dir());
-        dirs.extend(entries(&dir)?.into_iter().filter(is_dir));
+        dirs.extend(sorted_entries(&dir)?.into_iter().filter(is_dir));
     }
     Ok(())
 }
 
 /// Makes a link, unless an interrupted attempt has already made it.
-pub(super) fn make_link(path: &Path, target: &Path) -> Result<(), StoreError> {
+pub(super) fn ensure_symlink(path: &Path, target: &Path) -> Result<(), StoreError> {
     match symlink(target, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let made = fs::read_link(path).at("read the link", path)?;
@@ -125,22 +125,22 @@ pub(super) fn make_link(path: &Path, target: &Path) -> Result<(), StoreError> {
         made => made.at("make the link", path)?,
     }
     #[cfg(test)]
-    note(Change::MakeLink(path.to_owned(), target.to_owned()));
+    record_change(DiskChange::MakeLink(path.to_owned(), target.to_owned()));
     Ok(())
 }
 
 /// Creates the directory `path` if it does not exist. Its parent must exist.
 pub(super) fn ensure_dir(path: &Path) -> Result<(), StoreError> {
-    ensure_dir_with(path, Access::Passable)
+    ensure_dir_with(path, FileAccess::Traversable)
 }
 
-fn ensure_dir_with(path: &Path, access: Access) -> Result<(), StoreError> {
-    match access.new_directory(path) {
+fn ensure_dir_with(path: &Path, access: FileAccess) -> Result<(), StoreError> {
+    match access.create_new_directory(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         made => {
             made.at("make the directory", path)?;
             #[cfg(test)]
-            note(Change::MakeDir(path.to_owned(), access.directory_mode()));
+            record_change(DiskChange::MakeDir(path.to_owned(), access.directory_mode()));
             Ok(())
         }
     }
@@ -148,34 +148,34 @@ fn ensure_dir_with(path: &Path, access: Access) -> Result<(), StoreError> {
 
 /// Like [`ensure_dir`], and gives the owner all rights in the directory, which the mode of a release may not.
 pub(super) fn ensure_private_dir(path: &Path) -> Result<(), StoreError> {
-    ensure_dir_with(path, Access::Private)?;
+    ensure_dir_with(path, FileAccess::Private)?;
     set_mode(path, PRIVATE_DIR)
 }
 
 /// Like [`ensure_private_dir`], for an entry of the open tree at `path`.
 pub(super) fn ensure_dir_in(
-    (tree, path): (&Anchor, &Path),
+    (tree, path): (&DirHandle, &Path),
     entry: &SafePath,
 ) -> Result<(), StoreError> {
-    if new_directory_in(tree.file(), entry.as_ref()).is_err() {
+    if create_directory_at(tree.file(), entry.as_ref()).is_err() {
         return ensure_private_dir(&path.join(entry));
     }
     #[cfg(test)]
-    note(Change::MakeDir(path.join(entry), PRIVATE_DIR));
+    record_change(DiskChange::MakeDir(path.join(entry), PRIVATE_DIR));
     Ok(())
 }
 
 pub(super) fn set_mode(path: &Path, mode: u32) -> Result<(), StoreError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).at("set the mode", path)?;
     #[cfg(test)]
-    note(Change::SetMode(path.to_owned(), mode));
+    record_change(DiskChange::SetMode(path.to_owned(), mode));
     Ok(())
 }
 
 pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<(), StoreError> {
     file.set_len(len).at("set the length of", path)?;
     #[cfg(test)]
-    note(Change::SetLen(path.to_owned(), len));
+    record_change(DiskChange::SetLen(path.to_owned(), len));
     Ok(())
 }
 
@@ -184,63 +184,69 @@ pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     options.custom_flags(libc::O_NOFOLLOW);
-    let file = match Access::Private.open(&mut options, path) {
+    let file = match FileAccess::Private.open(&mut options, path) {
         // Interrupted sealing has left the release's own mode.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.exists() => {
             set_mode(path, PRIVATE_FILE)?;
-            Access::Private.open(&mut options, path).at("open", path)?
+            FileAccess::Private.open(&mut options, path).at("open", path)?
         }
         opened => opened.at("open", path)?,
     };
     #[cfg(test)]
-    note(Change::MakeFile(path.to_owned(), PRIVATE_FILE));
+    record_change(DiskChange::MakeFile(path.to_owned(), PRIVATE_FILE));
     Ok(file)
 }
 
 /// Makes a file of a closed tree with all its bytes and its final mode. It must not exist yet.
 pub(super) fn write_whole(
-    tree: &Anchor,
+    tree: &DirHandle,
     entry: &SafePath,
     mode: u32,
     bytes: &[u8],
 ) -> io::Result<()> {
-    new_file_with(tree.file(), entry.as_ref(), mode)?.write_all_at(bytes, 0)?;
+    create_file_at(tree.file(), entry.as_ref(), mode)?.write_all_at(bytes, 0)?;
     #[cfg(test)]
     {
         let path = tree.real_path().unwrap().join(entry);
-        note(Change::MakeFile(path.clone(), PRIVATE_FILE));
-        note(Change::SetMode(path.clone(), mode));
-        note(Change::Write(path, 0, bytes.to_vec()));
+        record_change(DiskChange::MakeFile(path.clone(), PRIVATE_FILE));
+        record_change(DiskChange::SetMode(path.clone(), mode));
+        record_change(DiskChange::Write(path, 0, bytes.to_vec()));
     }
     Ok(())
 }
 
 /// Returns whether [`write_whole`] suits a file. Zeros become a hole, larger files start their
 /// writeback early, and the daemon must still be able to read the file.
-pub(super) fn suits_one_write(mode: u32, bytes: &[u8]) -> bool {
+pub(super) fn can_write_whole(mode: u32, bytes: &[u8]) -> bool {
     bytes.len() < WRITEBACK_BYTES_MIN && mode & 0o400 != 0 && !is_zero(bytes)
 }
 
 /// Writes a small private file atomically. After a crash it has either all new bytes or its old content.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    write_atomically_with(Access::Private, path, bytes)
+    write_atomically_with(FileAccess::Private, path, bytes)
 }
 
 /// Like [`write_atomically`], for a file that other users may need.
-pub fn write_atomically_with(access: Access, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    let seen = |_step: Step<'_>| {
+pub fn write_atomically_with(
+    access: FileAccess,
+    path: &Path,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
+    let on_step = |_step: ReplaceStep<'_>| {
         #[cfg(test)]
         match _step {
-            Step::Removed(path) => note(Change::Remove(path.to_owned())),
-            Step::Written(path) => {
-                note(Change::MakeFile(path.to_owned(), access.file_mode()));
-                note(Change::Write(path.to_owned(), 0, bytes.to_vec()));
+            ReplaceStep::Removed(path) => record_change(DiskChange::Remove(path.to_owned())),
+            ReplaceStep::Written(path) => {
+                record_change(DiskChange::MakeFile(path.to_owned(), access.file_mode()));
+                record_change(DiskChange::Write(path.to_owned(), 0, bytes.to_vec()));
             }
-            Step::Synced(path) => note(Change::Sync(path.to_owned())),
-            Step::Renamed(from, to) => note(Change::Rename(from.to_owned(), to.to_owned())),
+            ReplaceStep::Synced(path) => record_change(DiskChange::Sync(path.to_owned())),
+            ReplaceStep::Renamed(from, to) => {
+                record_change(DiskChange::Rename(from.to_owned(), to.to_owned()))
+            }
         }
     };
-    Replacement::with(access).write_checked(path, bytes, |_| Ok(()), seen).at("write", path)
+    AtomicWriter::durable(access).write_checked(path, bytes, |_| Ok(()), on_step).at("write", path)
 }
 
 /// Reads exactly `len` bytes from `offset` on; `None` if the file ends before.
@@ -273,7 +279,7 @@ pub(super) fn write_at(
     bytes: &[u8],
 ) -> Result<(), StoreError> {
     #[cfg(test)]
-    note(Change::Write(path.to_owned(), offset, bytes.to_vec()));
+    record_change(DiskChange::Write(path.to_owned(), offset, bytes.to_vec()));
     if is_zero(bytes) && punch_hole(file, offset, bytes.len()) {
         return Ok(());
     }
@@ -291,7 +297,7 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 
 /// Makes a hole. Returns `false` if the file system has none or the range is too short to be worth one.
 pub(super) fn punch_hole(file: &File, offset: u64, len: usize) -> bool {
-    len >= BLOCK && kernel::punch_hole(file, offset..offset + len as u64).is_ok()
+    len >= BLOCK_BYTES && kernel::punch_hole(file, offset..offset + len as u64).is_ok()
 }
 
 /// Gives a file a second name; `false` if the file system refuses.
@@ -301,16 +307,16 @@ pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
         return false;
     }
     #[cfg(test)]
-    note(Change::HardLink(from.to_owned(), to.to_owned()));
+    record_change(DiskChange::HardLink(from.to_owned(), to.to_owned()));
     true
 }
 
 /// Like [`hard_link`], for the same entry of two trees.
-pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> io::Result<()> {
+pub(super) fn link_entry(from: &DirHandle, to: &DirHandle, entry: &SafePath) -> io::Result<()> {
     let path = entry.as_str();
     to.hard_link(from, path)?;
     #[cfg(test)]
-    note(Change::HardLink(
+    record_change(DiskChange::HardLink(
         from.real_path().unwrap().join(path),
         to.real_path().unwrap().join(path),
     ));
@@ -318,12 +324,12 @@ pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> io::Re
 }
 
 /// Lets `to` share the blocks of `from`; `false` if the file system cannot.
-pub(super) fn share_blocks(from: &File, to: &File, path: &Path) -> bool {
+pub(super) fn reflink(from: &File, to: &File, path: &Path) -> bool {
     if let Err(error) = kernel::share_blocks(from, to) {
         tracing::trace!(path = %path.display(), %error, "no shared blocks");
         return false;
     }
     #[cfg(test)]
-    note(Change::Write(path.to_owned(), 0, fs::read(path).unwrap_or_default()));
+    record_change(DiskChange::Write(path.to_owned(), 0, fs::read(path).unwrap_or_default()));
     true
 }

@@ -17,7 +17,7 @@
 //! trash/                                  what is being removed
 //! ```
 
-use baton_files::paths::CURRENT;
+use baton_files::paths::CURRENT_LINKS_DIR;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::{ReleaseId, ServiceName};
@@ -49,7 +49,7 @@ impl Layout {
     }
 
     pub fn currents(&self) -> PathBuf {
-        self.root.join(CURRENT)
+        self.root.join(CURRENT_LINKS_DIR)
     }
 
     pub fn trash(&self) -> PathBuf {

@@ -13,25 +13,25 @@
 //! * [`Store::check`], [`Store::scrub`]: find damage in a staged release; [`copy_release`]: its files for other uses
 //! * [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
+mod acl;
 mod assets;
 mod check;
+mod chunking;
 mod copy;
 mod current;
-mod cut;
-mod dates;
 mod disk;
-mod files;
+mod file_cache;
 mod layout;
 mod mountable;
-mod outlet;
+mod mtimes;
 mod owner;
 mod pack;
 mod partial;
+mod portion_sender;
 mod portions;
-mod prepare;
-mod readers;
 mod release_file;
 mod remove;
+mod reuse;
 mod scrub;
 mod seal;
 mod serve;
@@ -40,7 +40,7 @@ mod tree;
 mod verify;
 mod writeback;
 
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_release::header::ReadHeader as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -56,34 +56,34 @@ use rustix::fs::{FlockOperation, flock};
 
 pub use copy::copy_release;
 pub use current::release_of_tree;
-pub use current::tree_beside;
+pub use current::sibling_tree;
 pub use disk::{write_atomically, write_atomically_with};
-pub use mountable::Place;
-pub use outlet::Outlet;
-pub use pack::{PackProgress, PackRequest, Packed};
-pub use partial::{Begun, Prepared};
+pub use mountable::Placeholder;
+pub use pack::{PackProgress, PackRequest, PackedRelease};
+pub use partial::{BeginOutcome, PreparedRelease};
+pub use portion_sender::PortionSink;
 pub use release_file::ReleaseFile;
 pub use release_file::write_release;
 pub use scrub::ScrubResult;
 pub use verify::{digest, read_digest};
 
 use crate::hash_cache::HashCache;
-use baton_files::error::{At, StoreError};
-use baton_files::walk::entries;
-use files::Files;
+use baton_files::error::{IoContext, StoreError};
+use baton_files::walk::sorted_entries;
+use file_cache::FileCache;
 use layout::{HEADER, Layout, MANIFEST, TREE};
-use partial::Partial;
+use partial::PartialRelease;
 use tree::Tree;
 
 /// Staged releases whose manifests are kept in memory to serve from. Each takes some 30 MiB for a release of 16
 /// GiB.
-const LOADED_MAX: usize = 4;
+const CACHED_TREES_MAX: usize = 4;
 
 /// Releases on this host's disk.
 #[derive(Debug)]
 pub struct Store {
     layout: Layout,
-    files: Files,
+    files: FileCache,
     hashes: HashCache,
     portions: portions::Portions,
     state: Mutex<State>,
@@ -100,18 +100,18 @@ pub struct Store {
 #[derive(Debug, Default)]
 struct State {
     /// Every staged release.
-    staged: BTreeMap<ReleaseId, Staged>,
+    staged: BTreeMap<ReleaseId, StagedRelease>,
     /// Releases that were packed here, or are read from a file, and have not been in a `keep` of [`Store::retain`] yet. Its caller may
     /// not have heard of them.
-    unheard: BTreeSet<ReleaseId>,
+    unacknowledged: BTreeSet<ReleaseId>,
     /// Staged releases in which a check has found damage.
     damaged: BTreeSet<ReleaseId>,
     /// Releases that this process is filling.
-    partial: BTreeMap<ReleaseId, Arc<Partial>>,
+    partial: BTreeMap<ReleaseId, Arc<PartialRelease>>,
     /// Releases that were packed here, and are served while they are synced.
     offered: BTreeMap<ReleaseId, Arc<Tree>>,
     /// Trees of staged releases that are served, the last used one at the end.
-    loaded: Vec<(ReleaseId, Arc<Tree>)>,
+    cached_trees: Vec<(ReleaseId, Arc<Tree>)>,
     /// Directories in the trash that nobody is deleting yet.
     retired: Vec<PathBuf>,
     /// Counter for unique names of temporary files and directories.
@@ -120,7 +120,7 @@ struct State {
 
 /// Release that is complete, verified and synced on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Staged {
+pub struct StagedRelease {
     /// Id of the release.
     pub id: ReleaseId,
     /// Service of the release.
@@ -133,8 +133,8 @@ pub struct Staged {
     pub size_bytes: u64,
 }
 
-impl Staged {
-    fn of(id: ReleaseId, header: Header) -> Self {
+impl StagedRelease {
+    fn from_header(id: ReleaseId, header: Header) -> Self {
         let Header { service, version, sequence, size_bytes, .. } = header;
         Self { id, service, version, sequence, size_bytes }
     }
@@ -147,8 +147,8 @@ impl Store {
     /// Another process has the store open, or the directory cannot be used. A release with an unreadable header
     /// is left out and logged, as it can be fetched again.
     pub fn open(data_dir: &Path) -> Result<Self, StoreError> {
-        Access::Passable.directory(data_dir).at("make the directory", data_dir)?;
-        if let Err(error) = Access::Passable.restrict_directory(data_dir) {
+        FileAccess::Traversable.ensure_directory(data_dir).at("make the directory", data_dir)?;
+        if let Err(error) = FileAccess::Traversable.restrict_directory(data_dir) {
             // The directory belongs to another user, who gave this one access.
             tracing::warn!(dir = %data_dir.display(), %error, "other users may list the data directory");
         }
@@ -159,7 +159,7 @@ impl Store {
             disk::ensure_dir(&dir)?;
         }
         disk::sync_dir(&layout.root)?;
-        let staged = staged_in(&layout)?;
+        let staged = scan_staged(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
         let (files, portions, moving, purging, mirroring) = Default::default();
         let hashes = HashCache::for_directory(&layout.releases());
@@ -184,7 +184,7 @@ impl Store {
     }
 
     /// Returns every staged release, by service and sequence.
-    pub fn list(&self) -> Vec<Staged> {
+    pub fn list(&self) -> Vec<StagedRelease> {
         let mut list: Vec<_> = self.state().staged.values().cloned().collect();
         list.sort_by(|a, b| (&a.service, a.sequence, a.id).cmp(&(&b.service, b.sequence, b.id)));
         list
@@ -220,7 +220,7 @@ impl Store {
     /// # Errors
     /// The release or its manifest is not here, or has changed on the disk.
     pub fn manifest(&self, release: ReleaseId) -> Result<Arc<Manifest>, StoreError> {
-        match self.partial(release).and_then(|partial| partial.filled()) {
+        match self.partial(release).and_then(|partial| partial.tree()) {
             Ok(filled) => Ok(Arc::clone(&filled.tree.manifest)),
             Err(_) => Ok(Arc::clone(&self.staged_tree(release)?.manifest)),
         }
@@ -240,13 +240,13 @@ impl Store {
 
     /// Returns the manifest of a staged release and the places of its chunks, from memory or from the disk.
     fn staged_tree(&self, release: ReleaseId) -> Result<Arc<Tree>, StoreError> {
-        if let Some(tree) = self.state().use_loaded(release) {
+        if let Some(tree) = self.state().cached_tree(release) {
             return Ok(tree);
         }
         let dir = self.release_dir(release)?;
         let manifest = Arc::new(read_manifest(&dir, release)?);
         let tree = Arc::new(Tree::new(release, dir.join(TREE), manifest));
-        self.state().load(release, Arc::clone(&tree));
+        self.state().cache_tree(release, Arc::clone(&tree));
         Ok(tree)
     }
 
@@ -256,8 +256,8 @@ impl Store {
         same.map(|staged| self.staged_tree(staged.id)).find_map(Result::ok)
     }
 
-    fn is_sound(&self, release: ReleaseId) -> bool {
-        self.state().is_sound(release)
+    fn is_usable(&self, release: ReleaseId) -> bool {
+        self.state().is_usable(release)
     }
 
     fn next_number(&self) -> u64 {
@@ -269,30 +269,30 @@ impl Store {
 
 impl State {
     /// Returns whether the release is staged, and not known to be damaged.
-    fn is_sound(&self, release: ReleaseId) -> bool {
+    fn is_usable(&self, release: ReleaseId) -> bool {
         self.staged.contains_key(&release) && !self.damaged.contains(&release)
     }
 
-    fn use_loaded(&mut self, release: ReleaseId) -> Option<Arc<Tree>> {
-        let at = self.loaded.iter().position(|(id, _)| *id == release)?;
+    fn cached_tree(&mut self, release: ReleaseId) -> Option<Arc<Tree>> {
+        let at = self.cached_trees.iter().position(|(id, _)| *id == release)?;
         self.staged.get(&release)?; // it may have been removed while its manifest was read
-        let used = self.loaded.remove(at);
+        let used = self.cached_trees.remove(at);
         let tree = Arc::clone(&used.1);
-        self.loaded.push(used);
+        self.cached_trees.push(used);
         Some(tree)
     }
 
-    fn load(&mut self, release: ReleaseId, tree: Arc<Tree>) {
-        self.loaded.retain(|(id, _)| *id != release);
-        if self.loaded.len() >= LOADED_MAX {
-            self.loaded.remove(0);
+    fn cache_tree(&mut self, release: ReleaseId, tree: Arc<Tree>) {
+        self.cached_trees.retain(|(id, _)| *id != release);
+        if self.cached_trees.len() >= CACHED_TREES_MAX {
+            self.cached_trees.remove(0);
         }
-        self.loaded.push((release, tree));
+        self.cached_trees.push((release, tree));
     }
 }
 
 fn lock(path: &Path) -> Result<File, StoreError> {
-    let file = Access::Private.kept_file(path).at("make the lock file", path)?;
+    let file = FileAccess::Private.open_or_create(path).at("make the lock file", path)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::InUse(path.to_owned())),
@@ -300,15 +300,15 @@ fn lock(path: &Path) -> Result<File, StoreError> {
     }
 }
 
-fn staged_in(layout: &Layout) -> Result<BTreeMap<ReleaseId, Staged>, StoreError> {
+fn scan_staged(layout: &Layout) -> Result<BTreeMap<ReleaseId, StagedRelease>, StoreError> {
     let mut staged = BTreeMap::new();
-    for service in entries(&layout.releases())? {
-        for dir in entries(&service)? {
+    for service in sorted_entries(&layout.releases())? {
+        for dir in sorted_entries(&service)? {
             let name = dir.file_name().and_then(|name| name.to_str());
             let Some(id) = name.and_then(|name| name.parse::<ReleaseId>().ok()) else { continue };
             let header = read_header(&dir, id).map(|signed| signed.header());
             match header {
-                Ok(Ok(header)) => drop(staged.insert(id, Staged::of(id, header))),
+                Ok(Ok(header)) => drop(staged.insert(id, StagedRelease::from_header(id, header))),
                 Ok(Err(error)) => tracing::warn!(dir = %dir.display(), %error, "release left out"),
                 Err(error) => tracing::warn!(%error, "release left out"),
             }
@@ -319,9 +319,9 @@ fn staged_in(layout: &Layout) -> Result<BTreeMap<ReleaseId, Staged>, StoreError>
 
 /// Returns the path of the header of each release in a data directory, readable or not.
 pub fn header_files(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let services = entries(&Layout { root: data_dir.to_owned() }.releases())?;
+    let services = sorted_entries(&Layout { root: data_dir.to_owned() }.releases())?;
     let releases: Vec<_> =
-        services.iter().map(|service| entries(service)).collect::<Result<_, _>>()?;
+        services.iter().map(|service| sorted_entries(service)).collect::<Result<_, _>>()?;
     Ok(releases.into_iter().flatten().map(|dir| dir.join(HEADER)).collect())
 }
 
@@ -329,11 +329,11 @@ fn read_header(dir: &Path, release: ReleaseId) -> Result<SignedHeader, StoreErro
     let path = dir.join(HEADER);
     let bytes = fs::read(&path).at("read", &path)?;
     let signed = codec::decode::<SignedHeader>(&bytes).ok().filter(|read| read.id() == release);
-    signed.ok_or(StoreError::Rot { path, offset: 0 })
+    signed.ok_or(StoreError::Corrupted { path, offset: 0 })
 }
 
 pub(crate) fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, StoreError> {
-    let header = header_of(release, &read_header(dir, release)?)?;
+    let header = decode_header(release, &read_header(dir, release)?)?;
     let path = dir.join(MANIFEST);
     let frame = fs::read(&path).at("read", &path)?;
     Manifest::decode_for_header(&header, &frame)
@@ -341,7 +341,7 @@ pub(crate) fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, 
 }
 
 /// Decodes a header, and checks that it can be used.
-fn header_of(release: ReleaseId, signed: &SignedHeader) -> Result<Header, StoreError> {
+fn decode_header(release: ReleaseId, signed: &SignedHeader) -> Result<Header, StoreError> {
     let header = signed.header().map_err(Into::into);
     let checked = header.and_then(|header| header.check().map(|()| header));
     checked.map_err(|cause| StoreError::Header { release, cause })

@@ -13,22 +13,22 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 
 use super::layout::TREE;
-use super::partial::locked;
+use super::partial::lock_ignoring_poison;
 use super::{Store, disk};
-use crate::anchor::{Anchor, Limits};
+use crate::dir_handle::{DirHandle, DirPermissions};
 use crate::hash_cache::HashCache;
-use baton_files::access::Access;
-use baton_files::error::At;
+use baton_files::access::FileAccess;
+use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 use baton_files::parallel;
-use baton_files::walk::entries;
+use baton_files::walk::sorted_entries;
 
 /// Beginning of the name of each such tree.
 const PREFIX: &str = "for-";
 
 /// Entry that a tree has in the place of whatever the release has there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Placeholder {
     /// An empty directory.
     Directory,
     /// An empty file.
@@ -37,8 +37,8 @@ pub enum Place {
     Link(PathBuf),
 }
 
-impl Place {
-    fn is_at(&self, path: &Path) -> bool {
+impl Placeholder {
+    fn exists_at(&self, path: &Path) -> bool {
         match self {
             Self::Directory => path.symlink_metadata().is_ok_and(|it| it.is_dir()),
             Self::File => path.symlink_metadata().is_ok_and(|it| it.is_file()),
@@ -46,26 +46,26 @@ impl Place {
         }
     }
 
-    fn make(&self, tree: &Path, inside: &Path) -> io::Result<()> {
+    fn create(&self, tree: &Path, inside: &Path) -> io::Result<()> {
         // A link of the release, or an earlier place, would lead root's deletion out of the tree.
-        let make_missing: crate::anchor::Maker = |path| match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => Ok(()),
+        let make_missing: crate::dir_handle::CreateDirFn = |path| match path.symlink_metadata() {
+            Ok(metadata) if metadata.is_dir() => Ok(()),
             Ok(_) => Err(io::Error::other(format!(
                 "{} is no directory",
                 path.file_name().unwrap_or_default().display()
             ))),
-            Err(_) => make_public(path),
+            Err(_) => create_public_dirs(path),
         };
-        let parent =
-            Anchor::open(tree)?.below_with(inside.parent().unwrap_or(inside), make_missing)?;
+        let parent = DirHandle::open(tree)?
+            .open_subdir_with(inside.parent().unwrap_or(inside), make_missing)?;
         let path = &parent.join(inside.file_name().unwrap_or_default());
-        if self.is_at(path) {
+        if self.exists_at(path) {
             return Ok(());
         }
         baton_files::remove::tree(path)?;
         match self {
-            Self::Directory => make_public(path),
-            Self::File => Access::Public.new_file(path).map(drop),
+            Self::Directory => create_public_dirs(path),
+            Self::File => FileAccess::Public.create_new_file(path).map(drop),
             Self::Link(target) => symlink(target, path),
         }
     }
@@ -74,35 +74,44 @@ impl Place {
 impl Store {
     /// Returns a tree with the files of a release and these places, and makes it first if necessary. Other places get another tree, so
     /// that none changes under a process that runs.
-    pub fn mountable(
+    pub fn mountable_tree(
         &self,
         release: ReleaseId,
         group: &GroupName,
-        places: &[(PathBuf, Place)],
+        placeholders: &[(PathBuf, Placeholder)],
     ) -> Result<PathBuf, StoreError> {
         let tree = self.tree(release)?;
         let is_inside = |path: &Path| {
-            path.ancestors().skip(1).all(|parent| Place::Directory.is_at(&tree.join(parent)))
+            path.ancestors()
+                .skip(1)
+                .all(|parent| Placeholder::Directory.exists_at(&tree.join(parent)))
         };
-        if places.iter().all(|(path, place)| is_inside(path) && place.is_at(&tree.join(path))) {
+        if placeholders
+            .iter()
+            .all(|(path, placeholder)| is_inside(path) && placeholder.exists_at(&tree.join(path)))
+        {
             return Ok(tree);
         }
-        let hash = blake3::hash(format!("{places:?}").as_bytes()).to_hex();
+        let hash = blake3::hash(format!("{placeholders:?}").as_bytes()).to_hex();
         let mountable = tree.with_file_name(format!("{PREFIX}{group}-{hash:.8}"));
         if mountable.exists() {
             return Ok(mountable);
         }
         // A task may ask for the tree while it is being made ahead.
-        let _mirroring = locked(&self.mirroring);
+        let _mirroring = lock_ignoring_poison(&self.mirroring);
         if mountable.exists() {
             return Ok(mountable);
         }
         // The next start of the daemon removes what a crash leaves under such a name.
         let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
         let made = mirror(&tree, &new, &self.hashes)
-            .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new, path)))
+            .and_then(|()| {
+                placeholders
+                    .iter()
+                    .try_for_each(|(path, placeholder)| placeholder.create(&new, path))
+            })
             .at("make the places of `persist` for", &tree)
-            .and_then(|()| disk::sync_all(&new))
+            .and_then(|()| disk::sync_file_system(&new))
             .and_then(|()| disk::rename(&new, &mountable));
         if let Err(error) = made {
             let _ = disk::remove_tree(&new); // the first error says more
@@ -118,11 +127,11 @@ impl Store {
 
     /// Like [`Self::refresh_mountable`], for some entries at the top of the release in `dir`.
     pub(super) fn refresh_trees(&self, dir: &Path, parts: &[&Path]) -> Result<(), StoreError> {
-        let _mirroring = locked(&self.mirroring);
-        let is_mountable = |it: &PathBuf| {
-            it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX))
+        let _mirroring = lock_ignoring_poison(&self.mirroring);
+        let is_mountable = |path: &PathBuf| {
+            path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX))
         };
-        for tree in entries(dir)?.into_iter().filter(is_mountable) {
+        for tree in sorted_entries(dir)?.into_iter().filter(is_mountable) {
             for part in parts.iter().filter(|part| dir.join(TREE).join(part).exists()) {
                 mirror(&dir.join(TREE).join(part), &tree.join(part), &self.hashes)
                     .at("update", &tree)?;
@@ -134,16 +143,17 @@ impl Store {
 
 /// Gives `to` each entry of `from`. An entry of another kind stays, as it is a place.
 fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
-    let unfinished = parallel::descend((from.to_owned(), to.to_owned()), |(from, to)| {
-        let (names, source) = mirror_entry(from, to, hashes)?;
-        let children = names.iter().map(|name| (from.join(name), to.join(name))).collect();
-        io::Result::Ok((children, source.map(|source| (from.clone(), to.clone(), source))))
-    })?;
+    let unfinished =
+        parallel::walk_breadth_first((from.to_owned(), to.to_owned()), |(from, to)| {
+            let (names, source) = mirror_entry(from, to, hashes)?;
+            let children = names.iter().map(|name| (from.join(name), to.join(name))).collect();
+            io::Result::Ok((children, source.map(|source| (from.clone(), to.clone(), source))))
+        })?;
     // Content comes before its directory, whose mode may forbid writes, and whose owner could put links there.
     unfinished.iter().flatten().rev().try_for_each(|(from, to, source)| {
         lchown(to, Some(source.uid()), Some(source.gid()))?;
         fs::set_permissions(to, source.permissions())?;
-        super::readers::copy(from, to)
+        super::acl::copy(from, to)
     })
 }
 
@@ -154,10 +164,13 @@ fn mirror_entry(
     hashes: &HashCache,
 ) -> io::Result<(Vec<OsString>, Option<Metadata>)> {
     // Removing a mount point would take the mount from a process that runs.
-    let is_place = |found: &Metadata| found.is_file() && found.len() == 0 && found.nlink() == 1;
-    let (source, present) = (from.symlink_metadata()?, to.symlink_metadata().ok());
-    match &present {
-        Some(it) if it.file_type() != source.file_type() || it.is_symlink() || is_place(it) => {
+    let is_placeholder =
+        |metadata: &Metadata| metadata.is_file() && metadata.len() == 0 && metadata.nlink() == 1;
+    let (source, existing) = (from.symlink_metadata()?, to.symlink_metadata().ok());
+    match &existing {
+        Some(it)
+            if it.file_type() != source.file_type() || it.is_symlink() || is_placeholder(it) =>
+        {
             return Ok(Default::default());
         }
         Some(it) if it.ino() == source.ino() || it.is_dir() => {}
@@ -168,16 +181,16 @@ fn mirror_entry(
             let _ = fs::remove_file(&new); // of a crash
             fs::hard_link(from, &new).and_then(|()| fs::rename(&new, to))?;
         }
-        None if source.is_dir() => Access::Public.new_directory(to)?,
+        None if source.is_dir() => FileAccess::Public.create_new_directory(to)?,
         None => fs::hard_link(from, to)?,
     }
     if !source.is_dir() {
         return Ok(Default::default());
     }
-    let (open_from, open_to) = (Anchor::open(from)?, Anchor::open(to)?);
-    let listed = if present.is_some() { open_to.entries()? } else { Vec::new() };
+    let (open_from, open_to) = (DirHandle::open(from)?, DirHandle::open(to)?);
+    let listed = if existing.is_some() { open_to.entries()? } else { Vec::new() };
     let inodes = listed.iter().map(|it| (it.file_name(), it.ino())).collect_map();
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -187,20 +200,21 @@ fn mirror_entry(
                 hashes.link(&open_from, name.as_ref(), || open_to.hard_link(&open_from, &name))?;
             }
             (false, Some(inode)) if *inode == entry.ino() => {}
-            _ => left.push(name),
+            _ => remaining.push(name),
         }
     }
     // Only a directory that not everybody may use has a list of readers.
-    let limits = Limits::of(&source);
-    let has_rights = open_to.limits()? == limits && limits.mode & 0o005 == 0o005;
-    Ok((left, (!has_rights).then_some(source)))
+    let permissions = DirPermissions::from_metadata(&source);
+    let has_permissions =
+        open_to.permissions()? == permissions && permissions.mode & 0o005 == 0o005;
+    Ok((remaining, (!has_permissions).then_some(source)))
 }
 
 /// Makes a directory and its parents, which everybody may read whatever the daemon's umask is.
-fn make_public(path: &Path) -> io::Result<()> {
+fn create_public_dirs(path: &Path) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Ok(());
     }
-    path.parent().map_or(Ok(()), make_public)?;
-    Access::Public.new_directory(path)
+    path.parent().map_or(Ok(()), create_public_dirs)?;
+    FileAccess::Public.create_new_directory(path)
 }

@@ -6,15 +6,15 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use baton_base::id::{GroupName, ReleaseId};
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
-use super::{Store, readers};
+use super::{Store, acl};
 use crate::user;
 use baton_files::error::StoreError;
-use baton_files::error::{At, in_tree};
+use baton_files::error::{IoContext, path_in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Mode bits with which every user can read a file, or use a directory.
-const READABLE: u32 = 0o004;
-const USABLE: u32 = 0o005;
+const WORLD_READABLE_FILE: u32 = 0o004;
+const WORLD_READABLE_DIR: u32 = 0o005;
 
 impl Store {
     /// Gives the files of a release that not everybody may read to `user`. A release does not name the owners of its
@@ -23,7 +23,7 @@ impl Store {
     ///
     /// # Errors
     /// There is no such user or release, an owner cannot be changed, or the user of another group would lose the files.
-    pub fn give_to(
+    pub fn set_owner(
         &self,
         release: ReleaseId,
         group: &GroupName,
@@ -38,18 +38,18 @@ impl Store {
         let user = user::id(user).at("find the owner for", &tree)?;
         let mut has_directory = false;
         for entry in restricted {
-            let path = in_tree(&tree, &entry.path);
+            let path = path_in_tree(&tree, &entry.path);
             let (EntryKind::File { mode, .. } | EntryKind::Dir { mode }) = entry.kind else {
                 continue;
             };
             has_directory |= matches!(entry.kind, EntryKind::Dir { .. });
-            let earlier = path.symlink_metadata().at("look at", &path)?.uid();
-            if earlier == user {
+            let previous_owner = path.symlink_metadata().at("look at", &path)?.uid();
+            if previous_owner == user {
                 continue;
             }
-            if earlier != 0
-                && let Err(error) = readers::add(&path, mode & RELEASE_MODE_BITS, earlier)
-                && let Some(other) = self.other_group_on(release, group)
+            if previous_owner != 0
+                && let Err(error) = acl::add_reader(&path, mode & RELEASE_MODE_BITS, previous_owner)
+                && let Some(other) = self.other_group_running(release, group)
             {
                 let cause = io::Error::other(format!(
                     "the group {other} runs this release as another user, and the file takes no ACL: {error}. Give both groups one \
@@ -64,7 +64,7 @@ impl Store {
     }
 
     /// Returns another group than `group` that has a link to `release`.
-    fn other_group_on(&self, release: ReleaseId, group: &GroupName) -> Option<String> {
+    fn other_group_running(&self, release: ReleaseId, group: &GroupName) -> Option<String> {
         std::fs::read_dir(self.layout.currents()).ok()?.flatten().find_map(|link| {
             let name = link.file_name().into_string().ok()?;
             // The links of slots and workers have the group's name before a `+`.
@@ -78,8 +78,8 @@ impl Store {
 /// Returns whether not everybody may read a file, or use a directory.
 pub(super) fn is_restricted(entry: &ManifestEntry) -> bool {
     match entry.kind {
-        EntryKind::File { mode, .. } => mode & READABLE != READABLE,
-        EntryKind::Dir { mode } => mode & USABLE != USABLE,
+        EntryKind::File { mode, .. } => mode & WORLD_READABLE_FILE != WORLD_READABLE_FILE,
+        EntryKind::Dir { mode } => mode & WORLD_READABLE_DIR != WORLD_READABLE_DIR,
         EntryKind::Symlink { .. } => false,
     }
 }

@@ -23,18 +23,20 @@ use baton_spec::runtime;
 use baton_spec::service::ReadinessProbe;
 use baton_spec::service::ServiceSpec;
 
-use super::cut::{Offer, copy_and_cut, copy_small};
+use super::chunking::{OfferFn, copy_and_chunk, copy_small};
 use super::layout::{HEADER, MANIFEST, TREE};
-use super::outlet::{LARGE_FILE_BYTES, Outlet, Portioner, WORTH_FROM_BYTES};
-use super::prepare::make_dirs;
+use super::portion_sender::{
+    LARGE_FILE_BYTES, PORTIONS_TOTAL_BYTES_MIN, PortionSender, PortionSink,
+};
+use super::reuse::make_dirs;
 use super::tree::Tree;
 use super::{Store, disk, stamps};
-use crate::anchor::Anchor;
-use baton_files::error::{At, in_tree};
+use crate::dir_handle::DirHandle;
+use baton_files::error::{IoContext, path_in_tree};
 use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
-use baton_files::runnable::service_file;
-use baton_files::walk::{Found, walk};
+use baton_files::runnable::load_service_file;
+use baton_files::walk::{SourceListing, walk};
 
 /// Release to be made.
 #[derive(Clone, Debug)]
@@ -74,7 +76,7 @@ pub struct PackProgress {
 
 /// Result of packing a directory.
 #[derive(Clone, Debug)]
-pub struct Packed {
+pub struct PackedRelease {
     /// Id of the release.
     pub id: ReleaseId,
     /// Signed header, without signatures if the release is new: see [`Store::set_signatures`].
@@ -90,11 +92,11 @@ pub struct Packed {
 }
 
 /// Counter of the progress over several threads.
-struct Counter<'a> {
+struct ProgressCounter<'a> {
     files: AtomicU64,
     bytes: AtomicU64,
-    of: &'a Found,
-    tell: &'a (dyn Fn(PackProgress) + Sync),
+    totals: &'a SourceListing,
+    report: &'a (dyn Fn(PackProgress) + Sync),
 }
 
 impl Store {
@@ -106,12 +108,12 @@ impl Store {
         &self,
         request: &PackRequest,
         progress: &(dyn Fn(PackProgress) + Sync),
-    ) -> Result<Packed, StoreError> {
+    ) -> Result<PackedRelease, StoreError> {
         self.pack_and_offer(request, progress, None, &|_| {})
     }
 
     /// Like [`Self::pack`]. Calls `offer` as soon as a new release can be served, which is before its files are synced. The
-    /// `outlet` gets portions of large files earlier still.
+    /// `sink` gets portions of large files earlier still.
     ///
     /// # Errors
     /// As for [`Self::pack`], also after the offer.
@@ -119,28 +121,28 @@ impl Store {
         &self,
         request: &PackRequest,
         progress: &(dyn Fn(PackProgress) + Sync),
-        outlet: Option<Outlet<'_>>,
-        offer: &dyn Fn(&Packed),
-    ) -> Result<Packed, StoreError> {
+        sink: Option<PortionSink<'_>>,
+        offer: &dyn Fn(&PackedRelease),
+    ) -> Result<PackedRelease, StoreError> {
         let source = request.source.canonicalize().at("find", &request.source)?;
         if self.layout.root.starts_with(&source) {
-            return Err(StoreError::source(source, SourceError::HoldsStore));
+            return Err(StoreError::source(source, SourceError::ContainsStore));
         }
-        let began = SystemTime::now();
-        let found = walk(&source, &request.except)?;
-        if self.free_bytes()? / 2 < found.size_bytes {
+        let started = SystemTime::now();
+        let listing = walk(&source, &request.except)?;
+        if self.free_bytes()? / 2 < listing.size_bytes {
             self.purge()?;
         }
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
         let free = self.free_bytes()?;
         let packed =
-            self.pack_into(&dir, request, (&source, &found, began), progress, outlet, offer);
+            self.pack_into(&dir, request, (&source, &listing, started), progress, sink, offer);
         let packed = packed.map_err(|error| match error.missing_bytes() {
             // Only this function knows how much room would have been enough.
             Some(_) => StoreError::NoSpace {
                 path: self.layout.root.clone(),
-                needed: found.size_bytes,
+                needed: listing.size_bytes,
                 available: free,
             },
             None => error,
@@ -172,29 +174,32 @@ impl Store {
         &self,
         dir: &Path,
         request: &PackRequest,
-        (source, found, began): (&Path, &Found, SystemTime),
+        (source, listing, started): (&Path, &SourceListing, SystemTime),
         progress: &(dyn Fn(PackProgress) + Sync),
-        outlet: Option<Outlet<'_>>,
-        offer: &dyn Fn(&Packed),
-    ) -> Result<Packed, StoreError> {
+        sink: Option<PortionSink<'_>>,
+        offer: &dyn Fn(&PackedRelease),
+    ) -> Result<PackedRelease, StoreError> {
         let tree = dir.join(TREE);
-        make_dirs(&tree, &found.entries)?;
-        let file = service_file(source)?;
+        make_dirs(&tree, &listing.entries)?;
+        let file = load_service_file(source)?;
         let service = request.service.clone().or(file.service);
         let service = service.ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
-        let params = self.params(&service, found.size_bytes);
-        let counter = Counter { files: 0.into(), bytes: 0.into(), of: found, tell: progress };
+        let params = self.chunk_params(&service, listing.size_bytes);
+        let counter =
+            ProgressCounter { files: 0.into(), bytes: 0.into(), totals: listing, report: progress };
         // Packing a version again may have to repair its release, so all files are read then.
-        let is_new =
-            !self.list().iter().any(|it| it.service == service && it.version == request.version);
+        let is_new = !self
+            .list()
+            .iter()
+            .any(|staged| staged.service == service && staged.version == request.version);
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
-        let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
-        let open = Anchor::open(&tree).at("open", &tree)?;
-        let originals = Anchor::open(source).at("open", source)?;
+        let stamped = Vec::from_iter(listing.entries.iter().zip(&listing.stamps));
+        let open = DirHandle::open(&tree).at("open", &tree)?;
+        let originals = DirHandle::open(source).at("open", source)?;
         let mut entries = parallel::map_items(&stamped, |(entry, stamp)| {
             if let Some(earlier) = &predecessor
-                && let Some(equal) = earlier.equal(&originals, entry, **stamp)
-                && self.link_intact(&earlier.files, (&open, &tree), equal)?
+                && let Some(equal) = earlier.matching_entry(&originals, entry, **stamp)
+                && self.link_if_intact(&earlier.files, (&open, &tree), equal)?
             {
                 counter.add(1, size_of_entry(equal));
                 return Ok(Some(equal.clone()));
@@ -204,16 +209,18 @@ impl Store {
         let mut has_mode = Vec::from_iter(entries.iter().map(Option::is_some));
         // The largest files come first, so that their portions fill the links while the small ones are read.
         let unread =
-            found.entries.iter().enumerate().filter(|(at, _)| has_mode.get(*at) == Some(&false));
+            listing.entries.iter().enumerate().filter(|(at, _)| has_mode.get(*at) == Some(&false));
         let (mut large, small): (Vec<_>, Vec<_>) =
             unread.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
         large.sort_by_key(|(_, it)| Reverse(size_of_entry(it)));
-        let is_worth = is_new
-            && large.iter().map(|(_, it)| size_of_entry(it)).sum::<u64>() >= WORTH_FROM_BYTES;
-        let portioner = outlet.filter(|_| is_worth).map(|it| Portioner::new(self, it, &service));
-        for (unread, portioner) in [(large, portioner), (small, None)] {
+        let uses_portions = is_new
+            && large.iter().map(|(_, it)| size_of_entry(it)).sum::<u64>()
+                >= PORTIONS_TOTAL_BYTES_MIN;
+        let portion_sender =
+            sink.filter(|_| uses_portions).map(|it| PortionSender::new(self, it, &service));
+        for (unread, portion_sender) in [(large, portion_sender), (small, None)] {
             let copied = parallel::map_items(&unread, |&(at, entry)| {
-                if let Some(stamp) = found.stamps.get(at)
+                if let Some(stamp) = listing.stamps.get(at)
                     && let Some(copy) =
                         copy_small((&originals, source), (&open, &tree), entry, *stamp, params)?
                 {
@@ -221,7 +228,9 @@ impl Store {
                     return Ok((at, copy, true));
                 }
                 let offer = |cuts: &[_]| {
-                    portioner.iter().for_each(|it| it.offer(at, &in_tree(&tree, &entry.path), cuts))
+                    portion_sender.iter().for_each(|sender| {
+                        sender.offer(at, &path_in_tree(&tree, &entry.path), cuts)
+                    })
                 };
                 copy_entry(source, &tree, entry, params, &counter, &offer)
                     .map(|copy| (at, copy, false))
@@ -233,11 +242,11 @@ impl Store {
         }
         failpoint::reach(Failpoint::AllRead);
         let entries = entries.into_iter().flatten().collect();
-        let refused = |error| StoreError::source(source, error);
+        let rejected = |error| StoreError::source(source, error);
         let has_runtime = file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
         let spec = file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
-        let manifest = Manifest::new(params, spec, entries).map_err(refused)?;
-        let (frame, pieces) = manifest.to_frame().map_err(refused)?;
+        let manifest = Manifest::new(params, spec, entries).map_err(rejected)?;
+        let (frame, pieces) = manifest.to_frame().map_err(rejected)?;
         let header = Header {
             service,
             version: request.version.clone(),
@@ -262,7 +271,7 @@ impl Store {
             build: request.build.clone(),
             jobs: manifest.service().map(ServiceSpec::job_summaries).unwrap_or_default(),
         };
-        let signed = match known_as(&header, &request.known, source)? {
+        let signed = match find_known_version(&header, &request.known, source)? {
             Some(known) => known.clone(),
             None => {
                 // The header shows who can read the manifest.
@@ -270,16 +279,18 @@ impl Store {
                 SignedHeader { bytes, signatures: Vec::new() }
             }
         };
-        let packed = self.described(signed, manifest, found.dropped_bits.clone())?;
-        let packed = match self.same_version(source, &packed.header)? {
-            Some(staged) => Packed { was_staged: true, ..self.described_staged(staged, packed)? },
+        let packed = self.packed_release(signed, manifest, listing.dropped_bits.clone())?;
+        let packed = match self.find_staged_version(source, &packed.header)? {
+            Some(staged) => {
+                PackedRelease { was_staged: true, ..self.with_staged_header(staged, packed)? }
+            }
             None => packed,
         };
         // If no server has a sound copy of a release any more, its directory can still repair it.
-        if packed.was_staged && self.check(packed.id)?.is_empty() && self.is_sound(packed.id) {
+        if packed.was_staged && self.check(packed.id)?.is_empty() && self.is_usable(packed.id) {
             return Ok(packed);
         }
-        self.state().unheard.insert(packed.id);
+        self.state().unacknowledged.insert(packed.id);
         disk::write_atomically(&dir.join(MANIFEST), &frame)?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(&packed.signed))?;
         // Not earlier: until the copy is complete, a change of the source would leave a release that nobody can fetch.
@@ -288,7 +299,7 @@ impl Store {
             self.state().offered.insert(packed.id, Arc::new(tree));
             offer(&packed);
         }
-        let staged = stamps::write(dir, (source, found), began)
+        let staged = stamps::write(dir, (source, listing), started)
             .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &has_mode));
         if staged.is_err() {
             self.state().offered.remove(&packed.id);
@@ -297,31 +308,39 @@ impl Store {
         staged.map(|()| packed)
     }
 
-    fn described(
+    fn packed_release(
         &self,
         signed: SignedHeader,
         manifest: Manifest,
         dropped_bits: Vec<SafePath>,
-    ) -> Result<Packed, StoreError> {
+    ) -> Result<PackedRelease, StoreError> {
         let (id, manifest) = (signed.id(), Arc::new(manifest));
-        let header = super::header_of(id, &signed)?;
-        Ok(Packed { id, signed, header, manifest, dropped_bits, was_staged: false })
+        let header = super::decode_header(id, &signed)?;
+        Ok(PackedRelease { id, signed, header, manifest, dropped_bits, was_staged: false })
     }
 
-    fn described_staged(&self, id: ReleaseId, packed: Packed) -> Result<Packed, StoreError> {
+    fn with_staged_header(
+        &self,
+        id: ReleaseId,
+        packed: PackedRelease,
+    ) -> Result<PackedRelease, StoreError> {
         let signed = self.header(id)?;
-        let header = super::header_of(id, &signed)?;
-        Ok(Packed { id, signed, header, ..packed })
+        let header = super::decode_header(id, &signed)?;
+        Ok(PackedRelease { id, signed, header, ..packed })
     }
 
     /// Returns the staged release of the same version, which must have the same contents.
-    fn same_version(&self, source: &Path, new: &Header) -> Result<Option<ReleaseId>, StoreError> {
+    fn find_staged_version(
+        &self,
+        source: &Path,
+        new: &Header,
+    ) -> Result<Option<ReleaseId>, StoreError> {
         let list = self.list();
-        let same = |staged: &&super::Staged| {
+        let same = |staged: &&super::StagedRelease| {
             staged.service == new.service && staged.version == new.version
         };
         let Some(staged) = list.iter().find(same) else { return Ok(None) };
-        let old = super::header_of(staged.id, &self.header(staged.id)?)?;
+        let old = super::decode_header(staged.id, &self.header(staged.id)?)?;
         if old.manifest == new.manifest {
             return Ok(Some(staged.id));
         }
@@ -329,7 +348,7 @@ impl Store {
     }
 
     /// Returns the chunk sizes, based on the service's last release on this host.
-    fn params(&self, service: &ServiceName, bytes: u64) -> ChunkParams {
+    fn chunk_params(&self, service: &ServiceName, bytes: u64) -> ChunkParams {
         let last = self.newest_tree(service).map(|old| old.manifest.params());
         last.map_or_else(
             || ChunkParams::for_size(bytes),
@@ -340,7 +359,7 @@ impl Store {
 
 /// Returns the release of the same version that the mesh knows, which must have the same contents. A release
 /// that is only gone from this disk thus keeps its id.
-pub(super) fn known_as<'a>(
+pub(super) fn find_known_version<'a>(
     new: &Header,
     known: &'a [SignedHeader],
     source: &Path,
@@ -360,12 +379,12 @@ fn version_taken(source: &Path, new: &Header) -> StoreError {
     StoreError::source(source, SourceError::VersionTaken { service, version })
 }
 
-impl Counter<'_> {
+impl ProgressCounter<'_> {
     fn add(&self, files: u64, bytes: u64) {
         let files_done = self.files.fetch_add(files, Ordering::Relaxed) + files;
         let bytes_done = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let (files, bytes) = (self.of.files, self.of.size_bytes);
-        (self.tell)(PackProgress { files_done, files, bytes_done, bytes });
+        let (files, bytes) = (self.totals.files, self.totals.size_bytes);
+        (self.report)(PackProgress { files_done, files, bytes_done, bytes });
     }
 }
 
@@ -379,12 +398,12 @@ fn copy_entry(
     tree: &Path,
     entry: &ManifestEntry,
     params: ChunkParams,
-    counter: &Counter<'_>,
-    offer: Offer<'_>,
+    counter: &ProgressCounter<'_>,
+    offer: OfferFn<'_>,
 ) -> Result<ManifestEntry, StoreError> {
     let EntryKind::File { mode, size, .. } = entry.kind else { return Ok(entry.clone()) };
-    let (from, to) = (in_tree(source, &entry.path), in_tree(tree, &entry.path));
-    let chunks = copy_and_cut(&from, &to, size, params, &|bytes| counter.add(0, bytes), offer)?;
+    let (from, to) = (path_in_tree(source, &entry.path), path_in_tree(tree, &entry.path));
+    let chunks = copy_and_chunk(&from, &to, size, params, &|bytes| counter.add(0, bytes), offer)?;
     counter.add(1, 0);
     Ok(ManifestEntry { path: entry.path.clone(), kind: EntryKind::File { mode, size, chunks } })
 }
@@ -398,14 +417,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_served_from_its_offer_on_and_no_longer_depends_on_its_source() {
+    fn offered_release_is_served_even_if_its_source_changes() {
         let (data, source) = (temp(), temp());
         let (store, source) = (&Store::open(data.path()).unwrap(), source.path());
         for number in 1..=20 {
             let text = format!("page {number}").into_bytes();
             write(source, "page", &text, 0o644);
             let (offers, offered) = mpsc::channel();
-            let offer = |packed: &Packed| {
+            let offer = |packed: &PackedRelease| {
                 write(source, "page", b"changed", 0o644);
                 assert!(!store.is_staged(packed.id));
                 offers.send(packed.clone()).unwrap();
@@ -413,7 +432,7 @@ mod tests {
             std::thread::scope(|scope| {
                 // A peer reads all the time, also while the directory moves.
                 scope.spawn(move || {
-                    let Packed { id, header, .. } =
+                    let PackedRelease { id, header, .. } =
                         offered.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
                     while {
                         assert_eq!(store.read_chunk(id, 0).unwrap(), text);
@@ -430,19 +449,19 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_that_ends_in_a_failure_or_a_kill_leaves_nothing_and_can_be_repeated() {
+    fn failure_or_kill_after_the_offer_leaves_nothing_and_allows_a_retry() {
         let (data, killed, source) = (temp(), temp(), temp());
         let (store, source) = (Store::open(data.path()).unwrap(), source.path());
         write(source, "page", b"one", 0o644);
-        let (offered, obstacle) = (std::cell::Cell::new(None), store.layout.releases().join("web"));
-        let offer = |packed: &Packed| {
+        let (offered, blocker) = (std::cell::Cell::new(None), store.layout.releases().join("web"));
+        let offer = |packed: &PackedRelease| {
             let mut copy = Command::new("cp");
             assert!(copy.arg("-aT").args([data.path(), killed.path()]).status().unwrap().success());
-            std::fs::write(&obstacle, "").unwrap();
+            std::fs::write(&blocker, "").unwrap();
             offered.set(Some(packed.id));
         };
         store.pack_and_offer(&request(source, "v1", 1), &|_| {}, None, &offer).unwrap_err();
-        std::fs::remove_file(&obstacle).unwrap();
+        std::fs::remove_file(&blocker).unwrap();
         let release = offered.get().unwrap();
         for store in [store, Store::open(killed.path()).unwrap()] {
             assert!(store.list().is_empty());

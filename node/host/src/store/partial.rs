@@ -17,13 +17,13 @@ use baton_release::manifest::Manifest;
 
 use super::layout::{HEADER, MANIFEST, MANIFEST_PART, TREE};
 use super::tree::Tree;
-use super::{Store, disk, header_of, read_header, read_manifest};
-use baton_files::error::At;
+use super::{Store, decode_header, disk, read_header, read_manifest};
+use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
 /// Part of an announced release that is already on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Begun {
+pub enum BeginOutcome {
     /// The release is staged.
     Staged,
     /// The release is not complete. These pieces of its manifest are here, some of them from older releases.
@@ -35,7 +35,7 @@ pub enum Begun {
 
 /// Release whose manifest is here and whose tree is being filled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Prepared {
+pub struct PreparedRelease {
     /// Manifest of the release.
     pub manifest: Arc<Manifest>,
     /// Verified chunks that are here, as indexes into the manifest's distinct chunks.
@@ -48,21 +48,21 @@ pub struct Prepared {
 
 /// Release that this process is filling.
 #[derive(Debug)]
-pub(super) struct Partial {
+pub(super) struct PartialRelease {
     pub release: ReleaseId,
     pub dir: PathBuf,
     pub header: Header,
     /// Pieces of the manifest that are here.
     pieces: Mutex<Bitmap>,
     /// Tree, once the manifest is complete.
-    filled: OnceLock<Arc<Filled>>,
+    tree: OnceLock<Arc<PartialTree>>,
     /// Lock that is held while the tree is being prepared.
     preparing: Mutex<()>,
 }
 
 /// Tree of a release that is being filled.
 #[derive(Debug)]
-pub(super) struct Filled {
+pub(super) struct PartialTree {
     pub tree: Tree,
     pub present: Mutex<Bitmap>,
     /// For each entry, whether it is a link to a file of an earlier release.
@@ -71,32 +71,32 @@ pub(super) struct Filled {
     pub reused_bytes: u64,
 }
 
-impl Partial {
-    pub fn filled(&self) -> Result<Arc<Filled>, StoreError> {
-        self.filled.get().cloned().ok_or(StoreError::NoManifest(self.release))
+impl PartialRelease {
+    pub fn tree(&self) -> Result<Arc<PartialTree>, StoreError> {
+        self.tree.get().cloned().ok_or(StoreError::NoManifest(self.release))
     }
 
     /// Returns a piece of the manifest and its offset in the frame.
     fn piece(&self, index: u32) -> Result<(ChunkRef, u64), StoreError> {
         let unknown = StoreError::NoChunk { release: self.release, index };
-        piece_of(&self.header, index).ok_or(unknown)
+        manifest_piece(&self.header, index).ok_or(unknown)
     }
 
-    fn part(&self) -> PathBuf {
+    fn manifest_part_path(&self) -> PathBuf {
         self.dir.join(MANIFEST_PART)
     }
 }
 
-impl Filled {
+impl PartialTree {
     pub fn missing(&self) -> u32 {
-        let present = locked(&self.present);
+        let present = lock_ignoring_poison(&self.present);
         present.len() - present.count()
     }
 
-    fn prepared(&self) -> Prepared {
-        Prepared {
+    fn prepared(&self) -> PreparedRelease {
+        PreparedRelease {
             manifest: Arc::clone(&self.tree.manifest),
-            present: locked(&self.present).clone(),
+            present: lock_ignoring_poison(&self.present).clone(),
             resumed_bytes: self.resumed_bytes,
             reused_bytes: self.reused_bytes,
         }
@@ -104,18 +104,18 @@ impl Filled {
 }
 
 /// Locks a mutex. A panic never leaves the data behind one of these locks half changed.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn piece_of(header: &Header, index: u32) -> Option<(ChunkRef, u64)> {
+pub(super) fn manifest_piece(header: &Header, index: u32) -> Option<(ChunkRef, u64)> {
     let (before, after) = header.manifest.split_at_checked(index as usize)?;
     let offset = before.iter().map(|piece| u64::from(piece.len)).sum();
     Some((*after.first()?, offset))
 }
 
 /// Checks that bytes received for a staged release are those that the release has there.
-fn compared(
+fn verify_duplicate(
     release: ReleaseId,
     index: u32,
     chunk: Option<ChunkRef>,
@@ -124,7 +124,7 @@ fn compared(
     match chunk {
         None => Err(StoreError::NoChunk { release, index }),
         Some(chunk) if chunk.matches(bytes) => Ok(true),
-        Some(_) => Err(StoreError::WrongBytes { release, index }),
+        Some(_) => Err(StoreError::ChunkHashMismatch { release, index }),
     }
 }
 
@@ -133,36 +133,38 @@ impl Store {
     ///
     /// # Errors
     /// The header is refused, or the disk fails.
-    pub fn begin(&self, signed: &SignedHeader) -> Result<Begun, StoreError> {
+    pub fn begin(&self, signed: &SignedHeader) -> Result<BeginOutcome, StoreError> {
         let release = signed.id();
-        if self.is_sound(release) {
-            return Ok(Begun::Staged);
+        if self.is_usable(release) {
+            return Ok(BeginOutcome::Staged);
         }
         if let Ok(partial) = self.partial(release) {
-            return Ok(Begun::Partial { pieces: locked(&partial.pieces).clone() });
+            return Ok(BeginOutcome::Partial {
+                pieces: lock_ignoring_poison(&partial.pieces).clone(),
+            });
         }
-        let header = header_of(release, signed)?;
+        let header = decode_header(release, signed)?;
         let dir = self.layout.partial(release);
         disk::ensure_private_dir(&dir)?;
         disk::sync_dir(&self.layout.staging())?;
         disk::write_atomically(&dir.join(HEADER), &codec::encode(signed))?;
-        let pieces = self.pieces_here(release, &header, &dir)?;
+        let pieces = self.collect_local_pieces(release, &header, &dir)?;
         let (pieces, (filled, preparing)) = (Mutex::new(pieces), Default::default());
-        self.add(Partial { release, dir, header, pieces, filled, preparing })
+        self.add_partial(PartialRelease { release, dir, header, pieces, tree: filled, preparing })
     }
 
     /// Adds a release that is to be filled, unless it was packed here since [`Self::begin`] has looked for it. Nobody could fetch a
     /// complete release from here if there was an empty one beside it.
-    fn add(&self, partial: Partial) -> Result<Begun, StoreError> {
+    fn add_partial(&self, partial: PartialRelease) -> Result<BeginOutcome, StoreError> {
         let mut state = self.state();
-        if state.is_sound(partial.release) {
+        if state.is_usable(partial.release) {
             drop(state);
             self.discard(&partial.dir)?;
-            return Ok(Begun::Staged);
+            return Ok(BeginOutcome::Staged);
         }
-        let pieces = locked(&partial.pieces).clone();
+        let pieces = lock_ignoring_poison(&partial.pieces).clone();
         state.partial.entry(partial.release).or_insert_with(|| Arc::new(partial));
-        Ok(Begun::Partial { pieces })
+        Ok(BeginOutcome::Partial { pieces })
     }
 
     /// Writes a piece of the manifest. Returns true if it is complete then. For a staged release only compares.
@@ -176,18 +178,19 @@ impl Store {
         bytes: &[u8],
     ) -> Result<bool, StoreError> {
         let Ok(partial) = self.partial(release) else {
-            let header = header_of(release, &read_header(&self.release_dir(release)?, release)?)?;
-            let piece = piece_of(&header, index).map(|(piece, _)| piece);
-            return compared(release, index, piece, bytes);
+            let header =
+                decode_header(release, &read_header(&self.release_dir(release)?, release)?)?;
+            let piece = manifest_piece(&header, index).map(|(piece, _)| piece);
+            return verify_duplicate(release, index, piece, bytes);
         };
         let (piece, offset) = partial.piece(index)?;
         if !piece.matches(bytes) {
-            return Err(StoreError::WrongBytes { release, index });
+            return Err(StoreError::ChunkHashMismatch { release, index });
         }
         // Under the lock, so that no late piece creates the file again after the manifest is assembled.
-        let mut pieces = locked(&partial.pieces);
+        let mut pieces = lock_ignoring_poison(&partial.pieces);
         if !pieces.contains(index) {
-            let part = partial.part();
+            let part = partial.manifest_part_path();
             disk::write_at(&disk::open_to_fill(&part)?, &part, offset, bytes)?;
             pieces.insert(index);
         }
@@ -201,22 +204,23 @@ impl Store {
     /// # Errors
     /// The manifest is not complete, or there is no room. If the manifest is refused, the release can only be
     /// removed.
-    pub fn prepare(&self, release: ReleaseId) -> Result<Prepared, StoreError> {
+    pub fn prepare(&self, release: ReleaseId) -> Result<PreparedRelease, StoreError> {
         let Ok(partial) = self.partial(release) else {
             // The release may have been read from a file meanwhile.
             let tree = self.staged_tree(release)?;
-            let (manifest, present) = (Arc::clone(&tree.manifest), Bitmap::full(tree.chunks()));
-            return Ok(Prepared { manifest, present, resumed_bytes: 0, reused_bytes: 0 });
+            let (manifest, present) =
+                (Arc::clone(&tree.manifest), Bitmap::full(tree.chunk_count()));
+            return Ok(PreparedRelease { manifest, present, resumed_bytes: 0, reused_bytes: 0 });
         };
-        let _preparing = locked(&partial.preparing);
-        if let Ok(filled) = partial.filled() {
+        let _preparing = lock_ignoring_poison(&partial.preparing);
+        if let Ok(filled) = partial.tree() {
             return Ok(filled.prepared());
         }
-        let manifest = Arc::new(self.assembled(&partial)?);
+        let manifest = Arc::new(self.assemble_manifest(&partial)?);
         let tree = Tree::new(release, partial.dir.join(TREE), manifest);
-        let new = self.fill(tree, &partial.header.service);
+        let new = self.fill_from_local_data(tree, &partial.header.service);
         let new = Arc::new(new.inspect_err(|error| self.discard_if_lost(&partial, error))?);
-        Ok(partial.filled.get_or_init(|| new).prepared())
+        Ok(partial.tree.get_or_init(|| new).prepared())
     }
 
     /// Writes a chunk to every place where it belongs. Returns true if the release is complete then. For a
@@ -230,27 +234,27 @@ impl Store {
         index: u32,
         bytes: &[u8],
     ) -> Result<bool, StoreError> {
-        if let Some(place) = self.place_in_portion(release, index) {
-            compared(release, index, Some(place.chunk), bytes)?;
-            return self.write_in_portion(place, bytes).map(|()| false);
+        if let Some(location) = self.find_portion_chunk(release, index) {
+            verify_duplicate(release, index, Some(location.chunk), bytes)?;
+            return self.write_portion_chunk(location, bytes).map(|()| false);
         }
         let Ok(partial) = self.partial(release) else {
             let staged = self.staged_tree(release)?;
             let chunk = staged.manifest.unique_chunks().get(index as usize).copied();
-            return compared(release, index, chunk, bytes);
+            return verify_duplicate(release, index, chunk, bytes);
         };
-        let filled = partial.filled()?;
-        let (chunk, places) = filled.tree.chunk(index)?;
+        let filled = partial.tree()?;
+        let (chunk, locations) = filled.tree.chunk(index)?;
         if !chunk.matches(bytes) {
-            return Err(StoreError::WrongBytes { release, index });
+            return Err(StoreError::ChunkHashMismatch { release, index });
         }
-        if !locked(&filled.present).contains(index) {
-            for &place in places {
-                let written = filled.tree.write(&self.files, place, bytes);
+        if !lock_ignoring_poison(&filled.present).contains(index) {
+            for &location in locations {
+                let written = filled.tree.write(&self.files, location, bytes);
                 written.inspect_err(|error| self.discard_if_lost(&partial, error))?;
             }
         }
-        let mut present = locked(&filled.present);
+        let mut present = lock_ignoring_poison(&filled.present);
         present.insert(index);
         if present.count() >= present.len().div_ceil(2) {
             failpoint::reach(Failpoint::HalfFetched);
@@ -259,7 +263,7 @@ impl Store {
     }
 
     /// Discards a release after a lost write. Hashing would not find the gap, because the kernel still has the bytes in memory.
-    fn discard_if_lost(&self, partial: &Partial, error: &StoreError) {
+    fn discard_if_lost(&self, partial: &PartialRelease, error: &StoreError) {
         if matches!(error, StoreError::LostWrite { .. }) {
             self.state().partial.remove(&partial.release);
             self.files.close(partial.release);
@@ -269,21 +273,21 @@ impl Store {
         }
     }
 
-    pub(super) fn partial(&self, release: ReleaseId) -> Result<Arc<Partial>, StoreError> {
+    pub(super) fn partial(&self, release: ReleaseId) -> Result<Arc<PartialRelease>, StoreError> {
         self.state().partial.get(&release).cloned().ok_or(StoreError::Unknown(release))
     }
 
     /// Assembles the manifest from its pieces, and stores it as one complete file.
-    fn assembled(&self, partial: &Partial) -> Result<Manifest, StoreError> {
+    fn assemble_manifest(&self, partial: &PartialRelease) -> Result<Manifest, StoreError> {
         let release = partial.release;
-        let pieces = locked(&partial.pieces);
+        let pieces = lock_ignoring_poison(&partial.pieces);
         if !pieces.is_full() {
             return Err(StoreError::NoManifest(release));
         }
         if partial.dir.join(MANIFEST).exists() {
             return read_manifest(&partial.dir, release);
         }
-        let part = partial.part();
+        let part = partial.manifest_part_path();
         let frame = fs::read(&part).at("read", &part)?;
         let manifest = Manifest::decode_for_header(&partial.header, &frame)
             .map_err(|cause| StoreError::Manifest { release, cause })?;
@@ -293,7 +297,7 @@ impl Store {
     }
 
     /// Returns the pieces of a manifest that an earlier attempt or an older release has.
-    fn pieces_here(
+    fn collect_local_pieces(
         &self,
         release: ReleaseId,
         header: &Header,
@@ -310,10 +314,10 @@ impl Store {
         let path = dir.join(MANIFEST_PART);
         let part = disk::open_to_fill(&path)?;
         disk::set_len(&part, &path, header.manifest_len())?;
-        let older = self.older_pieces(release, header);
+        let older = self.reusable_pieces(release, header);
         let mut pieces = Bitmap::empty(count);
         for index in 0..count {
-            let Some((piece, offset)) = piece_of(header, index) else { break };
+            let Some((piece, offset)) = manifest_piece(header, index) else { break };
             let left = disk::read_at(&part, &path, offset, piece.len as usize)?;
             if left.is_some_and(|bytes| piece.matches(&bytes)) {
                 pieces.insert(index);
@@ -327,7 +331,7 @@ impl Store {
     }
 
     /// Returns the manifest pieces that the release has here, if it is being repaired, or shares with the newest one of its service.
-    fn older_pieces(&self, release: ReleaseId, header: &Header) -> BTreeMap<ChunkHash, Vec<u8>> {
+    fn reusable_pieces(&self, release: ReleaseId, header: &Header) -> BTreeMap<ChunkHash, Vec<u8>> {
         let list = self.list();
         let of_service = list.iter().filter(|staged| staged.service == header.service);
         let newest = of_service.max_by_key(|staged| staged.id == release);
@@ -350,18 +354,22 @@ impl Store {
     }
 
     /// Reads and verifies a piece of an incomplete manifest.
-    pub(super) fn read_part(&self, partial: &Partial, index: u32) -> Result<Vec<u8>, StoreError> {
+    pub(super) fn read_partial_piece(
+        &self,
+        partial: &PartialRelease,
+        index: u32,
+    ) -> Result<Vec<u8>, StoreError> {
         let (piece, offset) = partial.piece(index)?;
-        let pieces = locked(&partial.pieces);
+        let pieces = lock_ignoring_poison(&partial.pieces);
         if !pieces.contains(index) {
             return Err(StoreError::NoChunk { release: partial.release, index });
         }
         let whole = partial.dir.join(MANIFEST);
-        let path = if whole.exists() { whole } else { partial.part() };
+        let path = if whole.exists() { whole } else { partial.manifest_part_path() };
         let file = File::open(&path).at("open", &path)?;
         let bytes = disk::read_at(&file, &path, offset, piece.len as usize)?;
         let verified = bytes.filter(|bytes| piece.matches(bytes));
-        verified.ok_or(StoreError::Rot { path, offset })
+        verified.ok_or(StoreError::Corrupted { path, offset })
     }
 }
 
@@ -392,9 +400,15 @@ mod tests {
         let dir = store.layout.partial(packed.id);
         disk::ensure_private_dir(&dir).unwrap();
         let (pieces, (filled, preparing)) = (Mutex::new(Bitmap::empty(1)), Default::default());
-        let late =
-            Partial { release: packed.id, dir, header: packed.header, pieces, filled, preparing };
-        assert_eq!(store.add(late).unwrap(), Begun::Staged);
+        let late = PartialRelease {
+            release: packed.id,
+            dir,
+            header: packed.header,
+            pieces,
+            tree: filled,
+            preparing,
+        };
+        assert_eq!(store.add_partial(late).unwrap(), BeginOutcome::Staged);
         assert_eq!(store.read_chunk(packed.id, 0).unwrap(), b"some bytes");
         assert!(store.partials().unwrap().is_empty());
     }

@@ -13,10 +13,10 @@ use baton_mesh::chunk::ChunkRef;
 use baton_release::dedup;
 use baton_release::portion::Portion;
 
-use super::partial::locked;
+use super::partial::lock_ignoring_poison;
 use super::writeback::Writeback;
 use super::{Store, disk};
-use baton_files::error::{At, StoreError};
+use baton_files::error::{IoContext, StoreError};
 
 /// Files with portions, all of which stay open.
 const FILES_MAX: usize = 128;
@@ -24,22 +24,22 @@ const FILES_MAX: usize = 128;
 /// Portions in a store.
 #[derive(Debug, Default)]
 pub(super) struct Portions {
-    all: Mutex<Index>,
+    index: Mutex<PortionIndex>,
     writeback: Writeback,
 }
 
 #[derive(Debug, Default)]
-struct Index {
-    files: BTreeMap<FileId, Early>,
+struct PortionIndex {
+    files: BTreeMap<FileId, PortionFile>,
     /// File of each portion, and its chunks with their offsets.
-    places: BTreeMap<ReleaseId, (FileId, Vec<(u64, ChunkRef)>)>,
+    portions: BTreeMap<ReleaseId, (FileId, Vec<(u64, ChunkRef)>)>,
 }
 
 /// Service, seed, and the seed's number for a file.
 type FileId = (ServiceName, NodeId, u64);
 
 #[derive(Debug)]
-struct Early {
+struct PortionFile {
     file: Arc<File>,
     path: PathBuf,
     /// Directory that was made for the file; `None` on the seed, whose release has it.
@@ -51,53 +51,53 @@ struct Early {
 }
 
 /// Chunk of a portion, and its place.
-pub(super) struct Place {
+pub(super) struct PortionChunk {
     id: FileId,
     file: Arc<File>,
     path: PathBuf,
     offset: u64,
     pub chunk: ChunkRef,
-    is_here: bool,
+    is_present: bool,
 }
 
-impl Index {
+impl PortionIndex {
     /// Adds a portion, whose file `open` provides if it is new. Returns false if there is no place for it.
     fn add(
         &mut self,
         id: ReleaseId,
         portion: &Portion,
-        open: impl FnOnce() -> Result<Early, StoreError>,
+        open: impl FnOnce() -> Result<PortionFile, StoreError>,
     ) -> Result<bool, StoreError> {
         let key = (portion.service.clone(), portion.seed, portion.file);
         if !self.files.contains_key(&key) && self.files.len() < FILES_MAX {
             self.files.insert(key.clone(), open()?);
         }
-        let Some(early) = self.files.get_mut(&key) else { return Ok(false) };
+        let Some(portion_file) = self.files.get_mut(&key) else { return Ok(false) };
         let start = portion.offset;
         let end = start + portion.chunks.iter().map(|it| u64::from(it.len)).sum::<u64>();
-        if early.ranges.range(..end).next_back().is_some_and(|(_, until)| *until > start) {
+        if portion_file.ranges.range(..end).next_back().is_some_and(|(_, until)| *until > start) {
             return Ok(false);
         }
-        early.ranges.insert(start, end);
+        portion_file.ranges.insert(start, end);
         let chunks = dedup::offsets(&portion.chunks).map(|(at, chunk)| (start + at, chunk));
-        self.places.insert(id, (key, chunks.collect()));
+        self.portions.insert(id, (key, chunks.collect()));
         Ok(true)
     }
 }
 
-impl Early {
+impl PortionFile {
     fn new(file: File, path: PathBuf, dir: Option<PathBuf>) -> Self {
         Self { file: Arc::new(file), path, dir, ranges: BTreeMap::new(), written: BTreeMap::new() }
     }
 }
 
-impl Place {
+impl PortionChunk {
     /// Reads the chunk. This process has hashed the same bytes a moment ago, and their receiver does so again.
     pub fn read(&self) -> Result<Vec<u8>, StoreError> {
         let bytes = disk::read_at(&self.file, &self.path, self.offset, self.chunk.len as usize)?;
         bytes
-            .filter(|_| self.is_here)
-            .ok_or_else(|| StoreError::Rot { path: self.path.clone(), offset: self.offset })
+            .filter(|_| self.is_present)
+            .ok_or_else(|| StoreError::Corrupted { path: self.path.clone(), offset: self.offset })
     }
 }
 
@@ -108,10 +108,10 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn reserve_portion(&self, id: ReleaseId, portion: &Portion) -> Result<bool, StoreError> {
-        let (free, mut all) = (self.free_bytes()?, locked(&self.portions.all));
-        let held: u64 =
+        let (free, mut all) = (self.free_bytes()?, lock_ignoring_poison(&self.portions.index));
+        let reserved_bytes: u64 =
             all.files.values().flat_map(|it| &it.ranges).map(|(start, end)| end - start).sum();
-        if !portion.fits(held, free) {
+        if !portion.fits(reserved_bytes, free) {
             return Ok(false);
         }
         all.add(id, portion, || {
@@ -119,7 +119,7 @@ impl Store {
             let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
             let path = dir.join("portions");
             disk::ensure_private_dir(&dir)?;
-            Ok(Early::new(disk::open_to_fill(&path)?, path, Some(dir)))
+            Ok(PortionFile::new(disk::open_to_fill(&path)?, path, Some(dir)))
         })
     }
 
@@ -130,16 +130,18 @@ impl Store {
         portion: &Portion,
         path: &Path,
     ) -> Result<bool, StoreError> {
-        let open = || Ok(Early::new(File::open(path).at("open", path)?, path.to_owned(), None));
-        locked(&self.portions.all).add(id, portion, open)
+        let open =
+            || Ok(PortionFile::new(File::open(path).at("open", path)?, path.to_owned(), None));
+        lock_ignoring_poison(&self.portions.index).add(id, portion, open)
     }
 
     /// Deletes the portions of a service, or those of all.
     pub fn discard_portions(&self, service: Option<&ServiceName>) {
-        let goes = |id: &FileId| service.is_none_or(|it| *it == id.0);
-        let mut all = locked(&self.portions.all);
-        all.places.retain(|_, (id, _)| !goes(id));
-        let (gone, kept) = std::mem::take(&mut all.files).into_iter().partition(|(id, _)| goes(id));
+        let is_discarded = |id: &FileId| service.is_none_or(|it| *it == id.0);
+        let mut all = lock_ignoring_poison(&self.portions.index);
+        all.portions.retain(|_, (id, _)| !is_discarded(id));
+        let (gone, kept) =
+            std::mem::take(&mut all.files).into_iter().partition(|(id, _)| is_discarded(id));
         all.files = kept;
         drop(all);
         self.portions.writeback.close();
@@ -151,30 +153,36 @@ impl Store {
     }
 
     /// Returns the place of a chunk, if `id` is that of a portion.
-    pub(super) fn place_in_portion(&self, id: ReleaseId, index: u32) -> Option<Place> {
-        let all = locked(&self.portions.all);
-        let (id, chunks) = all.places.get(&id)?;
-        let (early, &(offset, chunk)) = all.files.get(id).zip(chunks.get(index as usize))?;
-        let is_here = early.dir.is_none() || early.written.contains_key(&offset);
-        Some(Place {
+    pub(super) fn find_portion_chunk(&self, id: ReleaseId, index: u32) -> Option<PortionChunk> {
+        let all = lock_ignoring_poison(&self.portions.index);
+        let (id, chunks) = all.portions.get(&id)?;
+        let (portion_file, &(offset, chunk)) = all.files.get(id).zip(chunks.get(index as usize))?;
+        let is_present = portion_file.dir.is_none() || portion_file.written.contains_key(&offset);
+        Some(PortionChunk {
             id: id.clone(),
-            file: Arc::clone(&early.file),
-            path: early.path.clone(),
+            file: Arc::clone(&portion_file.file),
+            path: portion_file.path.clone(),
             offset,
             chunk,
-            is_here,
+            is_present,
         })
     }
 
     /// Writes verified bytes. After a failure, nobody knows which earlier writes are lost, so all portions go.
-    pub(super) fn write_in_portion(&self, place: Place, bytes: &[u8]) -> Result<(), StoreError> {
-        let Place { id, file, path, offset, chunk, is_here: false } = place else { return Ok(()) };
+    pub(super) fn write_portion_chunk(
+        &self,
+        location: PortionChunk,
+        bytes: &[u8],
+    ) -> Result<(), StoreError> {
+        let PortionChunk { id, file, path, offset, chunk, is_present: false } = location else {
+            return Ok(());
+        };
         let range = offset..offset + bytes.len() as u64;
         disk::write_at(&file, &path, offset, bytes)
-            .and_then(|()| self.portions.writeback.follow(file, range).at("write", &path))
+            .and_then(|()| self.portions.writeback.throttle(file, range).at("write", &path))
             .inspect_err(|_| self.discard_portions(None))?;
-        if let Some(early) = locked(&self.portions.all).files.get_mut(&id) {
-            early.written.insert(offset, chunk);
+        if let Some(portion_file) = lock_ignoring_poison(&self.portions.index).files.get_mut(&id) {
+            portion_file.written.insert(offset, chunk);
         }
         Ok(())
     }
@@ -188,23 +196,24 @@ impl Store {
         present: usize,
         path: &Path,
     ) -> Result<Option<Vec<u64>>, StoreError> {
-        let mut all = locked(&self.portions.all);
-        let good = |early: &Early| {
+        let mut all = lock_ignoring_poison(&self.portions.index);
+        let good = |portion_file: &PortionFile| {
             let written =
-                dedup::offsets(chunks).filter(|(at, it)| early.written.get(at) == Some(it));
+                dedup::offsets(chunks).filter(|(at, it)| portion_file.written.get(at) == Some(it));
             Vec::from_iter(written.map(|(at, _)| at))
         };
-        let own = all.files.iter().filter(|(id, it)| id.0 == *service && it.dir.is_some());
-        let best = own.map(|(id, it)| (id.clone(), good(it))).max_by_key(|(_, good)| good.len());
+        let candidates = all.files.iter().filter(|(id, it)| id.0 == *service && it.dir.is_some());
+        let best =
+            candidates.map(|(id, it)| (id.clone(), good(it))).max_by_key(|(_, good)| good.len());
         let Some((id, good)) = best.filter(|(_, good)| good.len() > present) else {
             return Ok(None);
         };
-        all.places.retain(|_, (of, _)| *of != id);
-        let Some(early) = all.files.remove(&id) else { return Ok(None) };
+        all.portions.retain(|_, (file_id, _)| *file_id != id);
+        let Some(portion_file) = all.files.remove(&id) else { return Ok(None) };
         self.portions.writeback.close();
-        disk::rename(&early.path, path)?;
-        disk::set_len(&early.file, path, chunks.iter().map(|it| u64::from(it.len)).sum())?;
-        early.dir.iter().try_for_each(|dir| disk::remove_tree(dir))?;
+        disk::rename(&portion_file.path, path)?;
+        disk::set_len(&portion_file.file, path, chunks.iter().map(|it| u64::from(it.len)).sum())?;
+        portion_file.dir.iter().try_for_each(|dir| disk::remove_tree(dir))?;
         Ok(Some(good))
     }
 }
@@ -215,10 +224,12 @@ mod tests {
     use baton_mesh::trust::key::SecretKey;
     use baton_release::portion::SignedPortion;
 
-    use super::super::tests::{announce, fetch, listing, missing, noise, request, temp, write};
-    use super::super::{Outlet, Packed};
+    use super::super::tests::{
+        fetch, fetch_manifest, listing, missing, noise, request, temp, write,
+    };
+    use super::super::{PackedRelease, PortionSink};
     use super::*;
-    use baton_files::walk::entries;
+    use baton_files::walk::sorted_entries;
 
     /// Packs `source`, and gives each portion to `to` at once. Also returns the portions.
     fn pack(
@@ -226,25 +237,25 @@ mod tests {
         to: &Store,
         source: &Path,
         number: u64,
-    ) -> (Packed, Vec<(ReleaseId, Portion)>) {
+    ) -> (PackedRelease, Vec<(ReleaseId, Portion)>) {
         let key = SecretKey::from_seed([1; 32]);
         let signer = &Signer::issue(&key, key.clone(), "ci".parse().unwrap(), Rights::all(), None);
         let sent = Mutex::new(Vec::new());
         let send = &|signed: SignedPortion, portion: Portion| {
             assert!(to.reserve_portion(signed.id(), &portion).unwrap());
             fetch(from, to, signed.id(), &Vec::from_iter(0..portion.chunks.len() as u32));
-            locked(&sent).push((signed.id(), portion));
+            lock_ignoring_poison(&sent).push((signed.id(), portion));
         };
         let (request, outlet) = (
             request(source, &format!("v{number}"), number),
-            Outlet { seed: NodeId([1; 32]), signer, send },
+            PortionSink { seed: NodeId([1; 32]), signer, send },
         );
         let packed = from.pack_and_offer(&request, &|_| {}, Some(outlet), &|_| {}).unwrap();
         (packed, sent.into_inner().unwrap())
     }
 
     #[test]
-    fn portions_get_into_their_release_and_known_chunks_are_in_none() {
+    fn portions_are_reused_by_their_release_and_omit_known_chunks() {
         let (first, second, source) = (temp(), temp(), temp());
         let ([from, to], source) =
             ([&first, &second].map(|it| Store::open(it.path()).unwrap()), source.path());
@@ -253,31 +264,34 @@ mod tests {
             let (packed, sent) = pack(&from, &to, source, number);
             let bytes: u64 = sent.iter().map(|(_, it)| it.cost()).sum();
             assert!(bytes <= 6 << 20 && !to.is_staged(packed.id), "{bytes}");
-            let prepared = announce(&from, &to, &packed.signed);
+            let prepared = fetch_manifest(&from, &to, &packed.signed);
             assert!(prepared.resumed_bytes > 2 << 20, "{}", prepared.resumed_bytes);
             fetch(&from, &to, packed.id, &missing(&prepared));
             to.seal(packed.id).unwrap();
             assert_eq!(listing(&to.tree(packed.id).unwrap()), listing(source));
-            assert!(entries(&to.layout.staging()).unwrap().is_empty());
+            assert!(sorted_entries(&to.layout.staging()).unwrap().is_empty());
         }
     }
 
     #[test]
-    fn portions_of_other_files_get_into_no_release_and_do_not_outlast_the_daemon() {
+    fn unrelated_portions_are_ignored_and_deleted_on_restart() {
         let (first, second, source) = (temp(), temp(), temp());
         let ([from, to], source) =
             ([&first, &second].map(|it| Store::open(it.path()).unwrap()), source.path());
         write(source, "file", &noise(6 << 20, 1), 0o644);
         let (id, portion) = pack(&from, &to, source, 1).1.remove(0);
-        assert!(matches!(to.write_chunk(id, 0, b"wrong"), Err(StoreError::WrongBytes { .. })));
+        assert!(matches!(
+            to.write_chunk(id, 0, b"wrong"),
+            Err(StoreError::ChunkHashMismatch { .. })
+        ));
         let over = Portion { offset: portion.offset + 1, ..portion };
         assert!(!to.reserve_portion(ReleaseId([9; 32]), &over).unwrap());
 
         write(source, "file", &noise(6 << 20, 2), 0o644);
         let other = from.pack(&request(source, "v2", 2), &|_| {}).unwrap();
-        assert_eq!(announce(&from, &to, &other.signed).present.count(), 0);
+        assert_eq!(fetch_manifest(&from, &to, &other.signed).present.count(), 0);
         drop(to);
         let to = Store::open(second.path()).unwrap();
-        assert_eq!(entries(&to.layout.staging()).unwrap(), [to.layout.partial(other.id)]);
+        assert_eq!(sorted_entries(&to.layout.staging()).unwrap(), [to.layout.partial(other.id)]);
     }
 }

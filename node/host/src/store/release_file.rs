@@ -12,25 +12,25 @@ use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::files::Files;
+use super::file_cache::FileCache;
 use super::layout::MANIFEST;
 use super::read_header;
-use super::serve::read_any;
+use super::serve::read_intact_chunk;
 use super::tree::Tree;
 use baton_base::codec;
 use baton_base::id::ReleaseId;
 use baton_base::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::Bitmap;
 use baton_release::dedup;
 use baton_release::header::Header;
 use baton_release::manifest::Manifest;
 
-use super::pack::known_as;
-use super::partial::Begun;
-use super::{Store, header_of};
-use baton_files::error::At;
+use super::pack::find_known_version;
+use super::partial::BeginOutcome;
+use super::{Store, decode_header};
+use baton_files::error::IoContext;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_service;
 
@@ -60,15 +60,15 @@ impl ReleaseFile {
         if magic != *MAGIC {
             return Err(no_release());
         }
-        let signed = read_sized(&mut reader, path, COMMAND_BYTES_MAX)?;
+        let signed = read_length_prefixed(&mut reader, path, COMMAND_BYTES_MAX)?;
         let signed: SignedHeader = codec::decode(&signed).map_err(|_| no_release())?;
-        let header = header_of(signed.id(), &signed)?;
+        let header = decode_header(signed.id(), &signed)?;
         Ok(Self { path: path.to_owned(), reader, header, signed })
     }
 
     /// Reads the list of the chunks that follow.
     fn read_included(&mut self) -> Result<Bitmap, StoreError> {
-        let list = read_sized(&mut self.reader, &self.path, DECODE_BYTES_MAX)?;
+        let list = read_length_prefixed(&mut self.reader, &self.path, DECODE_BYTES_MAX)?;
         codec::decode(&list).map_err(|_| StoreError::source(&self.path, SourceError::NoReleaseFile))
     }
 
@@ -78,7 +78,7 @@ impl ReleaseFile {
 }
 
 /// Reads a part that is preceded by its length.
-fn read_sized(
+fn read_length_prefixed(
     reader: &mut impl io::Read,
     path: &Path,
     bytes_max: usize,
@@ -91,7 +91,7 @@ fn read_sized(
     read_part(reader, path, length)
 }
 
-fn with_length(part: Vec<u8>) -> io::Result<Vec<u8>> {
+fn length_prefixed(part: Vec<u8>) -> io::Result<Vec<u8>> {
     let length = u32::try_from(part.len()).map_err(io::Error::other)?;
     Ok([&length.to_le_bytes(), part.as_slice()].concat())
 }
@@ -105,7 +105,7 @@ fn read_part(
     match reader.read_exact(&mut bytes) {
         Ok(()) => Ok(bytes),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(StoreError::source(path, SourceError::Cut))
+            Err(StoreError::source(path, SourceError::Truncated))
         }
         Err(error) => Err(error).at("read", path),
     }
@@ -123,16 +123,17 @@ pub fn write_release(
     let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
     let (signed, manifest) = (read_header(dir, release)?, dir.join(MANIFEST));
     let frame = std::fs::read(&manifest).at("read", &manifest)?;
-    let manifest = Manifest::decode_for_header(&header_of(release, &signed)?, &frame);
+    let manifest = Manifest::decode_for_header(&decode_header(release, &signed)?, &frame);
     let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
-    let (tree, files) = (Tree::new(release, tree.to_owned(), Arc::new(manifest)), Files::default());
-    let chunks = chunks.cloned().unwrap_or_else(|| Bitmap::full(tree.chunks()));
+    let (tree, files) =
+        (Tree::new(release, tree.to_owned(), Arc::new(manifest)), FileCache::default());
+    let chunks = chunks.cloned().unwrap_or_else(|| Bitmap::full(tree.chunk_count()));
     let mut write = |bytes: &[u8]| to.write_all(bytes).at("write", path);
     write(MAGIC)?;
-    write(&with_length(codec::encode(&signed)).at("write", path)?)?;
+    write(&length_prefixed(codec::encode(&signed)).at("write", path)?)?;
     write(&frame)?;
-    write(&with_length(codec::encode(&chunks)).at("write", path)?)?;
-    chunks.iter().try_for_each(|index| write(&read_any(&tree, &files, index)?))
+    write(&length_prefixed(codec::encode(&chunks)).at("write", path)?)?;
+    chunks.iter().try_for_each(|index| write(&read_intact_chunk(&tree, &files, index)?))
 }
 
 impl Store {
@@ -164,7 +165,7 @@ impl Store {
         path: &Path,
     ) -> Result<(), StoreError> {
         let tree = self.tree(release)?;
-        let mut file = BufWriter::new(Access::Private.file(path).at("create", path)?);
+        let mut file = BufWriter::new(FileAccess::Private.create_file(path).at("create", path)?);
         write_release(release, &tree, chunks, &mut file, path)?;
         file.flush().at("write", path)
     }
@@ -206,14 +207,14 @@ impl Store {
         known: &[SignedHeader],
         has_unit: bool,
     ) -> Result<(SignedHeader, bool), StoreError> {
-        let same = known_as(&file.header, known, &file.path)?;
+        let same = find_known_version(&file.header, known, &file.path)?;
         let signed = same.unwrap_or(&file.signed).clone();
         let release = signed.id();
         // Otherwise a `retain` could remove it half-way.
-        self.state().unheard.insert(release);
+        self.state().unacknowledged.insert(release);
         let was_staged = self.fill_from(&mut file, &signed, has_unit);
         if was_staged.is_err() {
-            self.state().unheard.remove(&release);
+            self.state().unacknowledged.remove(&release);
         }
         Ok((signed, was_staged?))
     }
@@ -225,7 +226,8 @@ impl Store {
         has_unit: bool,
     ) -> Result<bool, StoreError> {
         let release = signed.id();
-        let Begun::Partial { pieces } = self.with_room(|| self.begin(signed))? else {
+        let BeginOutcome::Partial { pieces } = self.retry_after_purge(|| self.begin(signed))?
+        else {
             return Ok(true);
         };
         for (index, piece) in (0..).zip(file.header.manifest.clone()) {
@@ -234,7 +236,7 @@ impl Store {
                 self.write_manifest_piece(release, index, &bytes)?;
             }
         }
-        let prepared = self.with_room(|| self.prepare(release))?;
+        let prepared = self.retry_after_purge(|| self.prepare(release))?;
         check_service(&file.path, prepared.manifest.service(), has_unit)?;
         let included = file.read_included()?;
         for (index, chunk) in (0..).zip(prepared.manifest.unique_chunks()) {
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_comes_out_of_its_file_as_it_went_in() {
+    fn release_round_trips_through_a_file() {
         let (dir, data, source) = (temp(), temp(), temp());
         fill(source.path());
         let (path, id) = exported(dir.path(), 5);
@@ -294,7 +296,7 @@ mod tests {
 
     /// A CI system that repeats a job signs the same files once more.
     #[test]
-    fn the_same_version_with_the_same_files_is_the_release_that_the_mesh_knows() {
+    fn importing_an_identical_version_stages_the_known_release() {
         let (dir, data) = (temp(), temp());
         let [(first, id), (second, other)] = [5, 6].map(|number| exported(dir.path(), number));
         assert!(id != other);
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_names_the_damage_and_stages_nothing() {
+    fn damaged_file_is_reported_and_stages_nothing() {
         let (dir, data) = (temp(), temp());
         let (path, id) = exported(dir.path(), 5);
         let store = Store::open(data.path()).unwrap();

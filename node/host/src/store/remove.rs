@@ -9,10 +9,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
 use super::layout::Layout;
-use super::partial::locked;
+use super::partial::lock_ignoring_poison;
 use super::{Store, disk};
 use baton_files::error::StoreError;
-use baton_files::walk::entries;
+use baton_files::walk::sorted_entries;
 
 impl Store {
     /// Removes the releases that are not in `keep`, complete or not, and returns them. This includes what an
@@ -23,8 +23,8 @@ impl Store {
     /// # Errors
     /// A directory cannot be moved or removed. Those before it are gone.
     pub fn retain(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
-        let going = self.retire(keep);
-        self.purge().and(going)
+        let removed = self.retire(keep);
+        self.purge().and(removed)
     }
 
     /// Like [`Self::retain`], but the files of complete releases take their room until [`Self::purge`].
@@ -33,18 +33,18 @@ impl Store {
     /// A directory cannot be moved or removed.
     pub fn retire(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let pinned = self.pinned()?;
-        let mut going = self.unwanted(keep, &pinned);
-        for &release in &going {
+        let mut removed = self.removable(keep, &pinned);
+        for &release in &removed {
             self.retire_one(release)?;
         }
         for release in self.partials()?.into_iter().filter(|id| !keep.contains(id)) {
-            if self.state().unheard.contains(&release) {
+            if self.state().unacknowledged.contains(&release) {
                 continue; // it is being read from a file
             }
             self.remove_partial(release)?;
-            going.push(release);
+            removed.push(release);
         }
-        Ok(going)
+        Ok(removed)
     }
 
     fn retire_one(&self, release: ReleaseId) -> Result<(), StoreError> {
@@ -52,7 +52,7 @@ impl Store {
         let mut state = self.state();
         state.staged.remove(&release);
         state.damaged.remove(&release);
-        state.loaded.retain(|(id, _)| *id != release);
+        state.cached_trees.retain(|(id, _)| *id != release);
         drop(state);
         self.files.close(release);
         let trash = self.move_to_trash(&dir)?;
@@ -78,7 +78,7 @@ impl Store {
     /// # Errors
     /// A directory cannot be removed. The next start tries again.
     pub fn purge(&self) -> Result<(), StoreError> {
-        let _purging = locked(&self.purging);
+        let _purging = lock_ignoring_poison(&self.purging);
         std::iter::from_fn(|| self.state().retired.pop()).try_for_each(|dir| self.delete(&dir))
     }
 
@@ -92,7 +92,10 @@ impl Store {
     ///
     /// # Errors
     /// Those of the work, and of [`Self::purge`].
-    pub fn with_room<T>(&self, work: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub fn retry_after_purge<T>(
+        &self,
+        work: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         work().or_else(|error| match error.missing_bytes() {
             Some(_) => self.purge().and_then(|()| work()),
             None => Err(error),
@@ -101,14 +104,18 @@ impl Store {
 
     /// Lets the next [`Self::retain`] remove a release that was packed here, and then refused.
     pub fn forget_packed(&self, release: ReleaseId) {
-        self.state().unheard.remove(&release);
+        self.state().unacknowledged.remove(&release);
     }
 
     /// Returns the staged releases that nothing keeps.
-    fn unwanted(&self, keep: &BTreeSet<ReleaseId>, pinned: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
+    fn removable(
+        &self,
+        keep: &BTreeSet<ReleaseId>,
+        pinned: &BTreeSet<ReleaseId>,
+    ) -> Vec<ReleaseId> {
         let mut state = self.state();
-        state.unheard.retain(|id| !keep.contains(id));
-        let kept = [keep, pinned, &state.unheard];
+        state.unacknowledged.retain(|id| !keep.contains(id));
+        let kept = [keep, pinned, &state.unacknowledged];
         let staged = state.staged.keys().copied();
         staged.filter(|id| !kept.iter().any(|set| set.contains(id))).collect()
     }
@@ -122,7 +129,7 @@ impl Store {
 
     /// Returns the releases that are not complete, including those of earlier runs.
     pub(super) fn partials(&self) -> Result<Vec<ReleaseId>, StoreError> {
-        let paths = entries(&self.layout.staging())?;
+        let paths = sorted_entries(&self.layout.staging())?;
         let id = |path: &Path| path.file_name()?.to_str()?.parse().ok();
         Ok(paths.iter().filter_map(|path| id(path)).collect())
     }
@@ -141,10 +148,10 @@ impl Store {
 
     /// Removes what an earlier run has left in the trash, and the releases that it was packing or repairing.
     pub(super) fn empty_trash(&self) -> Result<(), StoreError> {
-        for path in entries(&self.layout.trash())? {
+        for path in sorted_entries(&self.layout.trash())? {
             disk::remove_tree(&path)?;
         }
-        for path in entries(&self.layout.staging())? {
+        for path in sorted_entries(&self.layout.staging())? {
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
             let is_staged = |name: &str| name.parse().is_ok_and(|release| self.is_staged(release));
             if name.is_some_and(|name| name.starts_with("pack-") || is_staged(&name)) {
@@ -155,7 +162,7 @@ impl Store {
     }
 
     fn pinned(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
-        let links = entries(&self.layout.currents())?;
+        let links = sorted_entries(&self.layout.currents())?;
         let target = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);
         Ok(links.iter().filter_map(|link| target(link)).collect_set())
     }
@@ -169,17 +176,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_that_finds_the_disk_full_gets_the_room_of_retired_releases() {
+    fn full_disk_purges_retired_releases_and_retries() {
         let (source, data) = (temp(), temp());
         write(source.path(), "baton.toml", MINIMAL_FILE.as_bytes(), 0o644);
         let store = Store::open(data.path()).unwrap();
         store.forget_packed(pack(&store, source.path(), "v1", 1).id);
         store.retire(&BTreeSet::new()).unwrap();
-        let work = || match entries(&store.layout.trash())?.is_empty() {
+        let work = || match sorted_entries(&store.layout.trash())?.is_empty() {
             true => Ok(()),
             false => Err(StoreError::NoSpace { path: data.path().into(), needed: 1, available: 0 }),
         };
         assert!(work().is_err());
-        store.with_room(work).unwrap();
+        store.retry_after_purge(work).unwrap();
     }
 }

@@ -9,13 +9,13 @@ use baton_release::manifest::ManifestEntry;
 use super::layout::{MANIFEST, TREE};
 use super::verify::read_digest;
 use super::{Store, read_manifest};
-use crate::anchor::Anchor;
-use crate::differences::{Differences, Expected};
-use crate::hash_cache::Scrubbed;
+use crate::dir_handle::DirHandle;
+use crate::hash_cache::FileIntegrity;
+use crate::modified_files::{ExpectedContent, ModifiedFiles};
 
 /// Comparison of a file with its manifest. A release has the last value that any of its files has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Finding {
+enum FileCondition {
     Intact,
     Corrupt,
     /// The file differs, and a person or the service may have written it. A repair would take it
@@ -29,7 +29,7 @@ pub struct ScrubResult {
     /// Releases whose only differences are faults of the disk.
     pub corrupt: Vec<ReleaseId>,
     /// Files of the other releases that differ.
-    pub differences: Vec<Differences>,
+    pub modified: Vec<ModifiedFiles>,
 }
 
 impl Store {
@@ -40,29 +40,29 @@ impl Store {
         for release in self.list().into_iter().map(|staged| staged.id) {
             let Ok(dir) = self.release_dir(release) else { continue };
             let (Ok(manifest), Ok(tree)) =
-                (read_manifest(&dir, release), Anchor::open(&dir.join(TREE)))
+                (read_manifest(&dir, release), DirHandle::open(&dir.join(TREE)))
             else {
-                let mut differences = Differences::in_tree(dir);
-                differences.add(MANIFEST.as_ref(), Expected::Manifest(release));
-                differences.add(TREE.as_ref(), Expected::Directory);
-                result.differences.push(differences);
+                let mut modified = ModifiedFiles::in_tree(dir);
+                modified.add(MANIFEST.as_ref(), ExpectedContent::Manifest(release));
+                modified.add(TREE.as_ref(), ExpectedContent::Directory);
+                result.modified.push(modified);
                 continue;
             };
-            let (mut worst, mut differences) =
-                (Finding::Intact, Differences::in_tree(dir.join(TREE)));
+            let (mut worst, mut modified) =
+                (FileCondition::Intact, ModifiedFiles::in_tree(dir.join(TREE)));
             let files = manifest.entries().iter().filter(|entry| !entry.kind.chunks().is_empty());
             for entry in files.take_while(|_| self.is_staged(release)) {
-                let finding = self.scrub_file(&tree, entry, &mut by_inode, pace);
-                if finding != Finding::Intact {
+                let condition = self.scrub_file(&tree, entry, &mut by_inode, pace);
+                if condition != FileCondition::Intact {
                     let chunks = entry.kind.chunks().to_vec();
-                    differences.add(entry.path.as_ref(), Expected::Chunks(chunks));
+                    modified.add(entry.path.as_ref(), ExpectedContent::Chunks(chunks));
                 }
-                worst = worst.max(finding);
+                worst = worst.max(condition);
             }
             match worst {
-                Finding::Intact => {}
-                Finding::Corrupt => result.corrupt.push(release),
-                Finding::Edited => result.differences.push(differences),
+                FileCondition::Intact => {}
+                FileCondition::Corrupt => result.corrupt.push(release),
+                FileCondition::Edited => result.modified.push(modified),
             }
         }
         result
@@ -70,25 +70,26 @@ impl Store {
 
     fn scrub_file(
         &self,
-        tree: &Anchor,
+        tree: &DirHandle,
         entry: &ManifestEntry,
-        by_inode: &mut HashMap<u64, Finding>,
+        by_inode: &mut HashMap<u64, FileCondition>,
         pace: &mut dyn FnMut(u64),
-    ) -> Finding {
+    ) -> FileCondition {
         let opened = tree.open_file(&entry.path).and_then(|file| Ok((file.metadata()?, file)));
         let size: u64 = entry.kind.chunks().iter().map(|chunk| u64::from(chunk.len)).sum();
-        let Some((found, file)) = opened.ok().filter(|(found, _)| found.len() == size) else {
-            return Finding::Edited;
+        let Some((metadata, file)) = opened.ok().filter(|(metadata, _)| metadata.len() == size)
+        else {
+            return FileCondition::Edited;
         };
-        *by_inode.entry(found.ino()).or_insert_with(|| {
+        *by_inode.entry(metadata.ino()).or_insert_with(|| {
             let mut is_intact = false;
             let pace = |bytes: &[u8]| pace(bytes.len() as u64);
             let read =
                 || read_digest(&file, entry.kind.chunks(), pace).inspect(|_| is_intact = true);
             match self.hashes.scrub(&file, read) {
-                _ if is_intact => Finding::Intact,
-                Scrubbed::Corrupt => Finding::Corrupt,
-                Scrubbed::AsExpected => Finding::Edited,
+                _ if is_intact => FileCondition::Intact,
+                FileIntegrity::Corrupt => FileCondition::Corrupt,
+                FileIntegrity::AsExpected => FileCondition::Edited,
             }
         })
     }

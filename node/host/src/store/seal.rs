@@ -11,15 +11,15 @@ use baton_release::manifest::{EntryKind, Manifest};
 
 use super::layout::TREE;
 use super::tree::Tree;
-use super::{Staged, Store, disk};
+use super::{StagedRelease, Store, disk};
 use baton_files::error::StoreError;
-use baton_files::error::{At, in_tree};
+use baton_files::error::{IoContext, path_in_tree};
 use baton_files::parallel;
 use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Number of files from which on the whole file system is synced at once. A sync of each file would wait for
 /// the journal as many times.
-const SYNC_ALL_FROM_FILES: u64 = 512;
+const SYNCFS_FILES_MIN: u64 = 512;
 
 /// Mode of a release's top directory, which everybody may list. What is below has the release's own modes.
 const TOP_MODE: u32 = 0o755;
@@ -30,14 +30,14 @@ impl Store {
     /// # Errors
     /// Chunks are missing, or the disk fails. The release is then not staged, and sealing can be tried again.
     pub fn seal(&self, release: ReleaseId) -> Result<(), StoreError> {
-        if self.is_sound(release) {
+        if self.is_usable(release) {
             return Ok(());
         }
         let partial = self.partial(release)?;
-        let filled = partial.filled()?;
+        let filled = partial.tree()?;
         let missing = filled.missing();
         if missing > 0 {
-            return Err(StoreError::NotWhole { release, missing });
+            return Err(StoreError::NotStaged { release, missing });
         }
         filled.tree.writeback.close();
         let entries = filled.linked.iter().enumerate();
@@ -55,7 +55,7 @@ impl Store {
         manifest: &Arc<Manifest>,
         has_mode: &[bool],
     ) -> Result<(), StoreError> {
-        finish(&dir.join(TREE), manifest, has_mode)?;
+        finalize_tree(&dir.join(TREE), manifest, has_mode)?;
         disk::set_mode(dir, TOP_MODE)?;
         disk::sync_dir(dir)?;
         let to = self.layout.release(&header.service, release);
@@ -71,7 +71,7 @@ impl Store {
         match is_repair {
             // A repair takes files out of the copy, so the next attempt must find out anew what it has.
             true => self
-                .mend(dir, &to, manifest)
+                .repair(dir, &to, manifest)
                 .inspect_err(|_| _ = self.state().partial.remove(&release))?,
             false => disk::rename(dir, &to)?,
         }
@@ -83,9 +83,10 @@ impl Store {
         state.partial.remove(&release);
         state.offered.remove(&release);
         state.damaged.remove(&release);
-        state.staged.insert(release, Staged::of(release, header.clone()));
+        state.staged.insert(release, StagedRelease::from_header(release, header.clone()));
         // The node's loop asks for the manifest next, and reading a large one again would hold up its reports.
-        state.load(release, Arc::new(Tree::new(release, to.join(TREE), Arc::clone(manifest))));
+        state
+            .cache_tree(release, Arc::new(Tree::new(release, to.join(TREE), Arc::clone(manifest))));
         drop(state);
         // Other threads may have opened a file again while the directory moved.
         self.files.close(release);
@@ -95,13 +96,13 @@ impl Store {
 
 /// Gives a tree that has all its bytes its links and modes, and syncs it. `has_mode` marks the files that have their modes
 /// already. Setting one again would change the ctime of a file that an earlier release shares.
-pub(super) fn finish(
+pub(super) fn finalize_tree(
     tree: &Path,
     manifest: &Manifest,
     has_mode: &[bool],
 ) -> Result<(), StoreError> {
     // The tree is on one file system, so one sync covers it all.
-    let sync_all = manifest.file_count() >= SYNC_ALL_FROM_FILES;
+    let sync_all = manifest.file_count() >= SYNCFS_FILES_MIN;
     let mut files = Vec::new();
     let mut dirs = vec![(tree.to_owned(), TOP_MODE)];
     for (at, entry) in manifest.entries().iter().enumerate() {
@@ -109,9 +110,9 @@ pub(super) fn finish(
         if sync_all && has_mode {
             continue;
         }
-        let path = in_tree(tree, &entry.path);
+        let path = path_in_tree(tree, &entry.path);
         match &entry.kind {
-            EntryKind::Symlink { target } => disk::make_link(&path, Path::new(target))?,
+            EntryKind::Symlink { target } => disk::ensure_symlink(&path, Path::new(target))?,
             EntryKind::Dir { mode } => dirs.push((path, mode & RELEASE_MODE_BITS)),
             EntryKind::File { mode, size, .. } => {
                 if *size == 0 {
@@ -121,18 +122,18 @@ pub(super) fn finish(
             }
         }
     }
-    parallel::map_items(&files, |(path, mode)| finish_entry(path, *mode, !sync_all))?;
+    parallel::map_items(&files, |(path, mode)| finalize_entry(path, *mode, !sync_all))?;
     // Content comes before its directory, whose mode may then forbid access.
     for (path, mode) in dirs.iter().rev() {
-        finish_entry(path, Some(*mode), !sync_all)?;
+        finalize_entry(path, Some(*mode), !sync_all)?;
     }
     if sync_all {
-        disk::sync_all(tree)?;
+        disk::sync_file_system(tree)?;
     }
     Ok(())
 }
 
-fn finish_entry(path: &Path, mode: Option<u32>, sync: bool) -> Result<(), StoreError> {
+fn finalize_entry(path: &Path, mode: Option<u32>, sync: bool) -> Result<(), StoreError> {
     // Opened first, because the new mode may forbid it. Not for writing: a linked program may be running.
     let file = sync.then(|| File::open(path).at("open", path)).transpose()?;
     mode.map_or(Ok(()), |mode| disk::set_mode(path, mode))?;

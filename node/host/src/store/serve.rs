@@ -5,12 +5,12 @@ use std::sync::PoisonError;
 
 use baton_base::id::ReleaseId;
 
-use super::files::Files;
+use super::file_cache::FileCache;
 use super::layout::MANIFEST;
-use super::partial::{locked, piece_of};
+use super::partial::{lock_ignoring_poison, manifest_piece};
 use super::tree::Tree;
-use super::{Store, disk, header_of, read_header};
-use baton_files::error::At;
+use super::{Store, decode_header, disk, read_header};
+use baton_files::error::IoContext;
 use baton_files::error::StoreError;
 
 impl Store {
@@ -19,20 +19,20 @@ impl Store {
     /// # Errors
     /// The chunk is not here, or its bytes have changed on the disk.
     pub fn read_chunk(&self, release: ReleaseId, index: u32) -> Result<Vec<u8>, StoreError> {
-        if let Some(place) = self.place_in_portion(release, index) {
-            return place.read();
+        if let Some(location) = self.find_portion_chunk(release, index) {
+            return location.read();
         }
         let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
         let Ok(partial) = self.partial(release) else {
             let offered = self.state().offered.get(&release).cloned();
             let tree = offered.map_or_else(|| self.staged_tree(release), Ok)?;
-            return read_any(&tree, &self.files, index);
+            return read_intact_chunk(&tree, &self.files, index);
         };
-        let filled = partial.filled()?;
-        if !locked(&filled.present).contains(index) {
+        let filled = partial.tree()?;
+        if !lock_ignoring_poison(&filled.present).contains(index) {
             return Err(StoreError::NoChunk { release, index });
         }
-        read_any(&filled.tree, &self.files, index)
+        read_intact_chunk(&filled.tree, &self.files, index)
     }
 
     /// Reads and verifies a piece of a release's manifest.
@@ -46,30 +46,34 @@ impl Store {
     ) -> Result<Vec<u8>, StoreError> {
         let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
         if let Ok(partial) = self.partial(release) {
-            return self.read_part(&partial, index);
+            return self.read_partial_piece(&partial, index);
         }
         let offered = self.state().offered.get(&release).map(|tree| tree.dir.with_file_name(""));
         let dir = offered.map_or_else(|| self.release_dir(release), Ok)?;
-        let header = header_of(release, &read_header(&dir, release)?)?;
+        let header = decode_header(release, &read_header(&dir, release)?)?;
         let unknown = StoreError::NoChunk { release, index };
-        let (piece, offset) = piece_of(&header, index).ok_or(unknown)?;
+        let (piece, offset) = manifest_piece(&header, index).ok_or(unknown)?;
         let path = dir.join(MANIFEST);
         let file = File::open(&path).at("open", &path)?;
         let bytes = disk::read_at(&file, &path, offset, piece.len as usize)?;
         let verified = bytes.filter(|bytes| piece.matches(bytes));
-        verified.ok_or(StoreError::Rot { path, offset })
+        verified.ok_or(StoreError::Corrupted { path, offset })
     }
 }
 
 /// Reads a chunk from the first place that still has it.
-pub(super) fn read_any(tree: &Tree, files: &Files, index: u32) -> Result<Vec<u8>, StoreError> {
-    let (chunk, places) = tree.chunk(index)?;
-    for &place in places {
-        if let Some(bytes) = tree.read(files, place, chunk)? {
+pub(super) fn read_intact_chunk(
+    tree: &Tree,
+    files: &FileCache,
+    index: u32,
+) -> Result<Vec<u8>, StoreError> {
+    let (chunk, locations) = tree.chunk(index)?;
+    for &location in locations {
+        if let Some(bytes) = tree.read(files, location, chunk)? {
             return Ok(bytes);
         }
     }
     let unknown = StoreError::NoChunk { release: tree.release, index };
-    let place = places.first().ok_or(unknown)?;
-    Err(StoreError::Rot { path: tree.path(place.entry), offset: place.offset })
+    let location = locations.first().ok_or(unknown)?;
+    Err(StoreError::Corrupted { path: tree.path(location.entry), offset: location.offset })
 }

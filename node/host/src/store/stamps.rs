@@ -17,29 +17,29 @@ use super::layout::STAMPS;
 use super::tree::Tree;
 use super::verify::read_digest;
 use super::{Store, disk};
-use crate::anchor::Anchor;
-use crate::hash_cache::has_own_ctime;
+use crate::dir_handle::DirHandle;
+use crate::hash_cache::has_reliable_ctime;
 use baton_files::error::StoreError;
-use baton_files::error::in_tree;
-use baton_files::stamp::{SETTLED_AFTER, Stamp};
-use baton_files::walk::Found;
+use baton_files::error::path_in_tree;
+use baton_files::stamp::{FileStamp, SETTLE_DURATION};
+use baton_files::walk::SourceListing;
 
 /// Stores the stamps of what was `found` in `source` from `began` on, in the directory of its release. Those that prove nothing stay out.
 pub(super) fn write(
     dir: &Path,
-    (source, found): (&Path, &Found),
+    (source, found): (&Path, &SourceListing),
     began: SystemTime,
 ) -> Result<(), StoreError> {
     let began = began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let limit = began.saturating_sub(SETTLED_AFTER);
+    let limit = began.saturating_sub(SETTLE_DURATION);
     let limit = (limit.as_secs().cast_signed(), i64::from(limit.subsec_nanos()));
     let mut devices = BTreeMap::new();
     let stamps = found.entries.iter().zip(&found.stamps).map(|(entry, stamp)| {
-        let ask = || has_own_ctime(&in_tree(source, &entry.path));
-        let is_proof = matches!(entry.kind, EntryKind::File { .. })
+        let is_reliable = || has_reliable_ctime(&path_in_tree(source, &entry.path));
+        let is_trusted = matches!(entry.kind, EntryKind::File { .. })
             && stamp.changed < limit
-            && *devices.entry(stamp.device).or_insert_with(ask);
-        is_proof.then_some(stamp)
+            && *devices.entry(stamp.device).or_insert_with(is_reliable);
+        is_trusted.then_some(stamp)
     });
     disk::write_atomically(&dir.join(STAMPS), &codec::encode(&Vec::from_iter(stamps)))
 }
@@ -47,9 +47,9 @@ pub(super) fn write(
 /// Newest release of a service, whose files the next one shares.
 pub(super) struct Predecessor {
     tree: Arc<Tree>,
-    pub files: Anchor,
+    pub files: DirHandle,
     /// Stamp of each entry of its manifest; empty unless it was packed here.
-    stamps: Vec<Option<Stamp>>,
+    stamps: Vec<Option<FileStamp>>,
 }
 
 impl Store {
@@ -62,20 +62,20 @@ impl Store {
         let tree = self.newest_tree(service).filter(|tree| tree.manifest.params() == params)?;
         let stamps = fs::read(tree.dir.with_file_name(STAMPS))
             .ok()
-            .and_then(|bytes| codec::decode_large::<Vec<Option<Stamp>>>(&bytes).ok())
+            .and_then(|bytes| codec::decode_large::<Vec<Option<FileStamp>>>(&bytes).ok())
             .filter(|stamps| stamps.len() == tree.manifest.entries().len())
             .unwrap_or_default();
-        Some(Predecessor { files: Anchor::open(&tree.dir).ok()?, tree, stamps })
+        Some(Predecessor { files: DirHandle::open(&tree.dir).ok()?, tree, stamps })
     }
 }
 
 impl Predecessor {
     /// Returns the entry, with its chunks, of a file that is the same as the one `found` in `source`.
-    pub fn equal(
+    pub fn matching_entry(
         &self,
-        source: &Anchor,
+        source: &DirHandle,
         found: &ManifestEntry,
-        stamp: Stamp,
+        stamp: FileStamp,
     ) -> Option<&ManifestEntry> {
         let entries = self.tree.manifest.entries();
         let at = entries.binary_search_by(|entry| entry.path.cmp(&found.path)).ok()?;
@@ -87,7 +87,7 @@ impl Predecessor {
         let has_content = || {
             source.open_file(&found.path).is_ok_and(|file| {
                 read_digest(&file, chunks, |_| {}).is_ok()
-                    && file.metadata().is_ok_and(|now| Stamp::of(&now) == stamp)
+                    && file.metadata().is_ok_and(|now| FileStamp::from_metadata(&now) == stamp)
             })
         };
         let is_equal = found.kind == EntryKind::File { mode, size, chunks: Vec::new() }
@@ -106,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_equal_files_are_taken_from_the_last_release() {
+    fn only_identical_files_are_linked_from_the_previous_release() {
         let (data, source) = (temp(), temp());
         let (store, source) = (Store::open(data.path()).unwrap(), source.path());
         for name in ["same", "reinstalled", "disguised", "edited-in-store"] {
             write(source, name, b"one", 0o644);
         }
         write(source, "secret", b"one", 0o600);
-        std::thread::sleep(SETTLED_AFTER + Duration::from_millis(100));
+        std::thread::sleep(SETTLE_DURATION + Duration::from_millis(100));
         let first = store.tree(pack(&store, source, "1", 1).id).unwrap();
 
         write(source, "reinstalled", b"one", 0o644);

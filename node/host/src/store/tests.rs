@@ -38,7 +38,7 @@ pub(super) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) {
 }
 
 /// Creates a tree with one of everything.
-fn sample(dir: &Path) {
+fn write_sample_tree(dir: &Path) {
     write(dir, "bin/web", &noise(900_000, 1), 0o755);
     write(dir, "bin/copy", &noise(900_000, 1), 0o640);
     write(dir, "big", &noise(5_000_000, 2), 0o444);
@@ -52,7 +52,7 @@ fn sample(dir: &Path) {
 /// Lists every path below `dir`, with its kind, mode and contents.
 pub(super) fn listing(dir: &Path) -> Vec<String> {
     let mut lines = Vec::new();
-    for path in entries(dir).unwrap() {
+    for path in sorted_entries(dir).unwrap() {
         let metadata = path.symlink_metadata().unwrap();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if metadata.is_symlink() {
@@ -85,14 +85,14 @@ pub(super) fn request(source: &Path, version: &str, sequence: u64) -> PackReques
     }
 }
 
-pub(super) fn pack(store: &Store, source: &Path, version: &str, sequence: u64) -> Packed {
+pub(super) fn pack(store: &Store, source: &Path, version: &str, sequence: u64) -> PackedRelease {
     store.pack(&request(source, version, sequence), &|_| {}).unwrap()
 }
 
 /// Fetches the manifest of a release from one store into another, and prepares it there.
-pub(super) fn announce(from: &Store, to: &Store, signed: &SignedHeader) -> Prepared {
+pub(super) fn fetch_manifest(from: &Store, to: &Store, signed: &SignedHeader) -> PreparedRelease {
     let id = signed.id();
-    let Begun::Partial { pieces } = to.begin(signed).unwrap() else { panic!("is staged") };
+    let BeginOutcome::Partial { pieces } = to.begin(signed).unwrap() else { panic!("is staged") };
     for index in (0..pieces.len()).filter(|index| !pieces.contains(*index)) {
         let piece = from.read_manifest_piece(id, index).unwrap();
         to.write_manifest_piece(id, index, &piece).unwrap();
@@ -100,7 +100,7 @@ pub(super) fn announce(from: &Store, to: &Store, signed: &SignedHeader) -> Prepa
     to.prepare(id).unwrap()
 }
 
-pub(super) fn missing(prepared: &Prepared) -> Vec<u32> {
+pub(super) fn missing(prepared: &PreparedRelease) -> Vec<u32> {
     (0..prepared.present.len()).filter(|index| !prepared.present.contains(*index)).collect()
 }
 
@@ -110,8 +110,8 @@ pub(super) fn fetch(from: &Store, to: &Store, id: ReleaseId, chunks: &[u32]) {
     }
 }
 
-pub(super) fn spread(from: &Store, to: &Store, signed: &SignedHeader) -> Prepared {
-    let prepared = announce(from, to, signed);
+pub(super) fn transfer(from: &Store, to: &Store, signed: &SignedHeader) -> PreparedRelease {
+    let prepared = fetch_manifest(from, to, signed);
     fetch(from, to, signed.id(), &missing(&prepared));
     to.seal(signed.id()).unwrap();
     prepared
@@ -131,16 +131,16 @@ fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn a_tree_arrives_as_it_left() {
+fn transferred_tree_matches_its_source() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let packed = pack(&from, source.path(), "1", 1);
     assert_eq!(listing(&from.tree(packed.id).unwrap()), listing(source.path()));
-    let prepared = spread(&from, &to, &packed.signed);
+    let prepared = transfer(&from, &to, &packed.signed);
     assert_eq!((prepared.reused_bytes, prepared.resumed_bytes), (0, 0));
     assert_eq!(listing(&to.tree(packed.id).unwrap()), listing(source.path()));
-    assert_eq!(to.begin(&packed.signed).unwrap(), Begun::Staged);
+    assert_eq!(to.begin(&packed.signed).unwrap(), BeginOutcome::Staged);
     // The same holds after a restart.
     drop(to);
     let to = Store::open(b.path()).unwrap();
@@ -151,7 +151,7 @@ fn a_tree_arrives_as_it_left() {
 }
 
 #[test]
-fn zeros_take_no_room() {
+fn zeros_are_stored_as_holes() {
     let (source, a) = (temp(), temp());
     write(source.path(), "zeros", &vec![0; 8_000_000], 0o644);
     let store = Store::open(a.path()).unwrap();
@@ -161,7 +161,7 @@ fn zeros_take_no_room() {
 }
 
 /// Asserts that every chunk of a release can be served.
-fn assert_whole(store: &Store, release: ReleaseId) {
+fn assert_servable(store: &Store, release: ReleaseId) {
     let chunks = store.manifest(release).unwrap().unique_chunks().len();
     for index in 0..u32::try_from(chunks).unwrap() {
         store.read_chunk(release, index).unwrap();
@@ -169,63 +169,63 @@ fn assert_whole(store: &Store, release: ReleaseId) {
 }
 
 #[test]
-fn what_is_served_is_the_copy_and_not_the_source() {
+fn packed_release_is_served_without_its_source() {
     let (source, a) = (temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let store = Store::open(a.path()).unwrap();
     let packed = pack(&store, source.path(), "1", 1);
     fs::remove_dir_all(source.path().join("bin")).unwrap();
-    assert_whole(&store, packed.id);
+    assert_servable(&store, packed.id);
 }
 
 #[test]
-fn only_what_changed_travels() {
+fn only_changed_chunks_are_transferred() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let first = pack(&from, source.path(), "1", 1);
-    spread(&from, &to, &first.signed);
+    transfer(&from, &to, &first.signed);
     let mut big = noise(5_000_000, 2);
     big.splice(2_000_000..2_000_000, *b"a few bytes more");
     write(source.path(), "moved/big", &big, 0o644);
     fs::remove_file(source.path().join("big")).unwrap();
     let second = pack(&from, source.path(), "2", 2);
-    let prepared = announce(&from, &to, &second.signed);
-    let lacking = missing(&prepared);
-    assert!((1..=3).contains(&lacking.len()), "{lacking:?}");
+    let prepared = fetch_manifest(&from, &to, &second.signed);
+    let missing_chunks = missing(&prepared);
+    assert!((1..=3).contains(&missing_chunks.len()), "{missing_chunks:?}");
     let distinct: u64 = second.manifest.unique_chunks().iter().map(|c| u64::from(c.len)).sum();
     assert!((1..600_000).contains(&(distinct - prepared.reused_bytes)));
-    fetch(&from, &to, second.id, &lacking);
+    fetch(&from, &to, second.id, &missing_chunks);
     to.seal(second.id).unwrap();
     assert_eq!(listing(&to.tree(second.id).unwrap()), listing(source.path()));
 }
 
 #[test]
-fn rot_in_an_older_release_is_not_taken_over() {
+fn corrupt_chunks_of_an_older_release_are_not_reused() {
     let (source, a, b) = (temp(), temp(), temp());
     write(source.path(), "f", &noise(2_000_000, 5), 0o644);
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let first = pack(&from, source.path(), "1", 1);
-    spread(&from, &to, &first.signed);
+    transfer(&from, &to, &first.signed);
     overwrite(&to.tree(first.id).unwrap().join("f"), 0, b"rot");
     write(source.path(), "g", b"new", 0o644);
     let second = pack(&from, source.path(), "2", 2);
-    let prepared = announce(&from, &to, &second.signed);
+    let prepared = fetch_manifest(&from, &to, &second.signed);
     assert_eq!(missing(&prepared).len(), 2);
     fetch(&from, &to, second.id, &missing(&prepared));
     to.seal(second.id).unwrap();
-    assert_whole(&to, second.id);
+    assert_servable(&to, second.id);
 }
 
 #[test]
-fn after_a_crash_exactly_the_good_chunks_are_found() {
+fn resume_after_a_crash_keeps_exactly_the_intact_chunks() {
     let (source, a, b) = (temp(), temp(), temp());
     write(source.path(), "f", &noise(3_000_000, 6), 0o644);
     write(source.path(), "g", &noise(1_000_000, 7), 0o644);
     let from = Store::open(a.path()).unwrap();
     let packed = pack(&from, source.path(), "1", 1);
     let to = Store::open(b.path()).unwrap();
-    let all = missing(&announce(&from, &to, &packed.signed));
+    let all = missing(&fetch_manifest(&from, &to, &packed.signed));
     let (some, rest) = all.split_at(all.len() / 2);
     fetch(&from, &to, packed.id, some);
     drop(to);
@@ -235,13 +235,13 @@ fn after_a_crash_exactly_the_good_chunks_are_found() {
     write(&tree, "g", &noise(10, 7), 0o600);
     let to = Store::open(b.path()).unwrap();
     assert_eq!(to.partials().unwrap(), [packed.id]);
-    let prepared = announce(&from, &to, &packed.signed);
+    let prepared = fetch_manifest(&from, &to, &packed.signed);
     let expected: Vec<u32> = [some[0]].into_iter().chain(rest.iter().copied()).collect();
     assert_eq!(missing(&prepared), expected);
     assert!(prepared.resumed_bytes > 0 && prepared.reused_bytes == 0);
     let refused = to.seal(packed.id).unwrap_err();
     assert!(
-        matches!(refused, StoreError::NotWhole { missing, .. } if missing as usize == expected.len())
+        matches!(refused, StoreError::NotStaged { missing, .. } if missing as usize == expected.len())
     );
     fetch(&from, &to, packed.id, &expected);
     to.seal(packed.id).unwrap();
@@ -250,17 +250,17 @@ fn after_a_crash_exactly_the_good_chunks_are_found() {
 
 // The modes and links of the release are already set, and forbid access to what must be opened again.
 #[test]
-fn a_seal_that_was_cut_off_can_be_done_again() {
+fn interrupted_seal_can_be_repeated() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let from = Store::open(a.path()).unwrap();
     let packed = pack(&from, source.path(), "1", 1);
-    spread(&from, &Store::open(b.path()).unwrap(), &packed.signed);
+    transfer(&from, &Store::open(b.path()).unwrap(), &packed.signed);
     let staged = b.path().join("releases/web").join(packed.id.to_string());
     fs::rename(staged, staging(&b, packed.id)).unwrap();
     let to = Store::open(b.path()).unwrap();
     assert!(!to.is_staged(packed.id));
-    let prepared = announce(&from, &to, &packed.signed);
+    let prepared = fetch_manifest(&from, &to, &packed.signed);
     assert!(prepared.present.is_full());
     to.seal(packed.id).unwrap();
     assert_eq!(listing(&to.tree(packed.id).unwrap()), listing(source.path()));
@@ -269,40 +269,40 @@ fn a_seal_that_was_cut_off_can_be_done_again() {
 #[test]
 fn bytes_that_fail_their_hash_are_not_written() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let packed = pack(&from, source.path(), "1", 1);
     let id = packed.id;
     to.begin(&packed.signed).unwrap();
     let wrong = to.write_manifest_piece(id, 0, b"wrong").unwrap_err();
-    assert!(matches!(wrong, StoreError::WrongBytes { index: 0, .. }));
+    assert!(matches!(wrong, StoreError::ChunkHashMismatch { index: 0, .. }));
     assert!(matches!(to.prepare(id), Err(StoreError::NoManifest(_))));
-    announce(&from, &to, &packed.signed);
+    fetch_manifest(&from, &to, &packed.signed);
     let mut bytes = from.read_chunk(id, 0).unwrap();
     bytes[0] ^= 1;
-    assert!(matches!(to.write_chunk(id, 0, &bytes), Err(StoreError::WrongBytes { .. })));
+    assert!(matches!(to.write_chunk(id, 0, &bytes), Err(StoreError::ChunkHashMismatch { .. })));
     assert!(matches!(to.read_chunk(id, 0), Err(StoreError::NoChunk { .. })));
     assert!(matches!(to.write_chunk(id, u32::MAX, &bytes), Err(StoreError::NoChunk { .. })));
 }
 
 #[test]
-fn a_chunk_that_has_rotted_is_not_served() {
+fn corrupt_chunk_is_not_served() {
     let (source, a) = (temp(), temp());
     write(source.path(), "f", &noise(1_000_000, 8), 0o444);
     let store = Store::open(a.path()).unwrap();
     let packed = pack(&store, source.path(), "1", 1);
-    assert_whole(&store, packed.id);
+    assert_servable(&store, packed.id);
     overwrite(&store.tree(packed.id).unwrap().join("f"), 5, b"rot");
-    assert!(matches!(store.read_chunk(packed.id, 0), Err(StoreError::Rot { offset: 0, .. })));
+    assert!(matches!(store.read_chunk(packed.id, 0), Err(StoreError::Corrupted { offset: 0, .. })));
 }
 
 #[test]
-fn a_partly_filled_release_is_served_on() {
+fn partial_release_serves_the_chunks_it_has() {
     let (source, a, b) = (temp(), temp(), temp());
     write(source.path(), "f", &noise(1_000_000, 9), 0o644);
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let packed = pack(&from, source.path(), "1", 1);
-    announce(&from, &to, &packed.signed);
+    fetch_manifest(&from, &to, &packed.signed);
     fetch(&from, &to, packed.id, &[1]);
     assert_eq!(to.read_chunk(packed.id, 1).unwrap(), from.read_chunk(packed.id, 1).unwrap());
     assert!(matches!(to.read_chunk(packed.id, 0), Err(StoreError::NoChunk { .. })));
@@ -311,7 +311,7 @@ fn a_partly_filled_release_is_served_on() {
 }
 
 #[test]
-fn what_cannot_be_a_release_is_refused_and_leaves_nothing() {
+fn invalid_source_is_rejected_and_leaves_nothing() {
     let data = temp();
     let store = Store::open(data.path()).unwrap();
     let refused = |make: &dyn Fn(&Path)| {
@@ -329,7 +329,7 @@ fn what_cannot_be_a_release_is_refused_and_leaves_nothing() {
     let absolute = refused(&|dir| symlink("/etc/passwd", dir.join("l")).unwrap());
     assert!(matches!(absolute, SourceError::Tree(ManifestError::LinkTarget { .. })));
     let socket = refused(&|dir| drop(UnixListener::bind(dir.join("s")).unwrap()));
-    assert!(matches!(socket, SourceError::Special("socket")));
+    assert!(matches!(socket, SourceError::SpecialFile("socket")));
     let empty = refused(&|dir| fs::remove_file(dir.join("f")).unwrap());
     assert!(matches!(empty, SourceError::Empty));
     let spec = refused(&|dir| write(dir, "baton.toml", b"servce = 'x'", 0o644));
@@ -337,14 +337,14 @@ fn what_cannot_be_a_release_is_refused_and_leaves_nothing() {
     let file = store.pack(&request(&data.path().join("store.lock"), "1", 1), &|_| {});
     assert!(matches!(file, Err(StoreError::Source { cause: SourceError::NotADirectory, .. })));
     let own = store.pack(&request(data.path(), "1", 1), &|_| {});
-    assert!(matches!(own, Err(StoreError::Source { cause: SourceError::HoldsStore, .. })));
+    assert!(matches!(own, Err(StoreError::Source { cause: SourceError::ContainsStore, .. })));
     assert!(store.pack(&request(Path::new("/nowhere"), "1", 1), &|_| {}).is_err());
     assert!(store.list().is_empty());
     assert_eq!(fs::read_dir(data.path().join("staging")).unwrap().count(), 0);
 }
 
 #[test]
-fn a_version_is_one_release_for_ever() {
+fn version_cannot_be_reused_for_other_content() {
     let (source, a) = (temp(), temp());
     write(source.path(), "baton.toml", b"service = 'api'", 0o644);
     write(source.path(), "su", b"x", 0o4755);
@@ -365,7 +365,7 @@ fn a_version_is_one_release_for_ever() {
 }
 
 #[test]
-fn a_version_that_the_mesh_knows_stays_what_it_is() {
+fn version_known_to_the_mesh_keeps_its_content_and_id() {
     let (source, a, b) = (temp(), temp(), temp());
     write(source.path(), "f", b"x", 0o644);
     let known = vec![pack(&Store::open(a.path()).unwrap(), source.path(), "1", 1).signed];
@@ -384,7 +384,7 @@ fn a_version_that_the_mesh_knows_stays_what_it_is() {
 }
 
 #[test]
-fn current_moves_only_to_what_is_staged_and_pins_it() {
+fn current_link_accepts_only_staged_releases_and_pins_them() {
     let (source, a) = (temp(), temp());
     let store = Store::open(a.path()).unwrap();
     assert_eq!(store.current("web").unwrap(), None);
@@ -412,28 +412,28 @@ fn current_moves_only_to_what_is_staged_and_pins_it() {
 }
 
 #[test]
-fn a_partial_release_that_nobody_wants_is_removed_and_can_be_begun_again() {
+fn unwanted_partial_release_is_removed_and_can_be_restarted() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let packed = pack(&from, source.path(), "1", 1);
-    announce(&from, &to, &packed.signed);
+    fetch_manifest(&from, &to, &packed.signed);
     fetch(&from, &to, packed.id, &[0, 1]);
     let half = staging(&b, packed.id);
     assert!(to.retain(&[packed.id].into()).unwrap().is_empty() && half.exists());
     assert_eq!(to.retain(&BTreeSet::new()).unwrap(), [packed.id]);
     assert!(!half.exists());
     // Incomplete releases of earlier runs go as well.
-    announce(&from, &to, &packed.signed);
+    fetch_manifest(&from, &to, &packed.signed);
     drop(to);
     let to = Store::open(b.path()).unwrap();
     assert_eq!(to.retain(&BTreeSet::new()).unwrap(), [packed.id]);
     assert!(!half.exists());
-    assert_eq!(spread(&from, &to, &packed.signed).resumed_bytes, 0);
+    assert_eq!(transfer(&from, &to, &packed.signed).resumed_bytes, 0);
 }
 
 #[test]
-fn what_was_just_packed_stays_until_it_was_asked_to_be_kept() {
+fn packed_release_is_retained_until_it_has_appeared_in_keep() {
     let (source, a) = (temp(), temp());
     let store = Store::open(a.path()).unwrap();
     write(source.path(), "f", b"x", 0o644);
@@ -445,7 +445,7 @@ fn what_was_just_packed_stays_until_it_was_asked_to_be_kept() {
 }
 
 #[test]
-fn two_processes_cannot_have_one_store() {
+fn store_cannot_be_opened_twice() {
     let data = temp();
     let _store = Store::open(data.path()).unwrap();
     assert!(matches!(Store::open(data.path()), Err(StoreError::InUse(_))));
@@ -499,11 +499,11 @@ fn inode(store: &Store, release: ReleaseId, path: &str) -> u64 {
 #[test]
 fn unchanged_files_are_not_written_again_even_while_they_run() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     write(source.path(), "sleep", &fs::read("/bin/sleep").unwrap(), 0o755);
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let first = pack(&from, source.path(), "1", 1);
-    spread(&from, &to, &first.signed);
+    transfer(&from, &to, &first.signed);
     // Another test's child may hold the file open for a moment, between its fork and its exec.
     let start = |_| {
         std::process::Command::new(to.tree(first.id).unwrap().join("sleep")).arg("20").spawn().ok()
@@ -511,7 +511,7 @@ fn unchanged_files_are_not_written_again_even_while_they_run() {
     let mut running = (0..1_000).find_map(start).unwrap();
     write(source.path(), "bin/web", &noise(900_000, 3), 0o755);
     let second = pack(&from, source.path(), "2", 2);
-    spread(&from, &to, &second.signed);
+    transfer(&from, &to, &second.signed);
     running.kill().unwrap();
     running.wait().unwrap();
     let is_shared = |path| inode(&to, first.id, path) == inode(&to, second.id, path);
@@ -526,19 +526,19 @@ fn an_interrupted_attempt_never_writes_into_the_previous_release() {
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let [first, second] =
         [1, 2].map(|number| pack(&from, source.path(), &number.to_string(), number));
-    spread(&from, &to, &first.signed);
-    announce(&from, &to, &second.signed);
+    transfer(&from, &to, &first.signed);
+    fetch_manifest(&from, &to, &second.signed);
     let old = to.tree(first.id).unwrap().join("f");
     drop(to);
     overwrite(&old, 0, b"edited");
     let to = Store::open(b.path()).unwrap();
-    spread(&from, &to, &second.signed);
+    transfer(&from, &to, &second.signed);
     assert!(to.check(second.id).unwrap().is_empty());
     assert!(fs::read(old).unwrap().starts_with(b"edited"));
 }
 
 #[test]
-fn joined_files_of_another_service_need_not_travel() {
+fn chunks_of_another_service_are_reused() {
     let (source, a, b) = (temp(), temp(), temp());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     for number in 1..=6 {
@@ -546,21 +546,21 @@ fn joined_files_of_another_service_need_not_travel() {
         let service = Some("other".parse().unwrap());
         let request =
             PackRequest { service, ..request(source.path(), &number.to_string(), number) };
-        spread(&from, &to, &from.pack(&request, &|_| {}).unwrap().signed);
+        transfer(&from, &to, &from.pack(&request, &|_| {}).unwrap().signed);
     }
     write(source.path(), "part", &[noise(2_000_000, 1), noise(2_000_000, 6)].concat(), 0o644);
     let joined = pack(&from, source.path(), "1", 1);
-    assert!(spread(&from, &to, &joined.signed).reused_bytes > 3_500_000);
+    assert!(transfer(&from, &to, &joined.signed).reused_bytes > 3_500_000);
     assert_eq!(listing(&to.tree(joined.id).unwrap()), listing(source.path()));
 }
 
 #[test]
 fn every_kind_of_damage_is_found_and_repaired_in_place() {
     let (source, a, b) = (temp(), temp(), temp());
-    sample(source.path());
+    write_sample_tree(source.path());
     let (from, to) = (Store::open(a.path()).unwrap(), Store::open(b.path()).unwrap());
     let packed = pack(&from, source.path(), "1", 1);
-    spread(&from, &to, &packed.signed);
+    transfer(&from, &to, &packed.signed);
     let (tree, untouched) = (to.tree(packed.id).unwrap(), inode(&to, packed.id, "zeros"));
     assert!(to.check(packed.id).unwrap().is_empty());
     overwrite(&tree.join("big"), 3_000_000, b"rot");
@@ -570,7 +570,7 @@ fn every_kind_of_damage_is_found_and_repaired_in_place() {
     write(&tree, "empty-file", b"by hand", 0o600);
     let damaged = ["big", "bin", "bin/copy", "bin/web", "empty-file", "latest"];
     assert_eq!(to.check(packed.id).unwrap(), damaged.map(|path| tree.join(path)));
-    assert!(spread(&from, &to, &packed.signed).reused_bytes > 4_700_000);
+    assert!(transfer(&from, &to, &packed.signed).reused_bytes > 4_700_000);
     assert_eq!(listing(&tree), listing(source.path()));
     assert_eq!(inode(&to, packed.id, "zeros"), untouched);
     assert_eq!(fs::read(tree.join("../damaged/5/empty-file")).unwrap(), b"by hand");
@@ -578,15 +578,15 @@ fn every_kind_of_damage_is_found_and_repaired_in_place() {
     fs::rename(tree.join("bin"), tree.join("elsewhere")).unwrap();
     symlink("elsewhere", tree.join("bin")).unwrap();
     assert_eq!(to.check(packed.id).unwrap().len(), 3);
-    spread(&from, &to, &packed.signed);
+    transfer(&from, &to, &packed.signed);
     assert!(to.check(packed.id).unwrap().is_empty());
 
     overwrite(&from.tree(packed.id).unwrap().join("big"), 0, b"rot that no check has found yet");
     assert!(pack(&from, source.path(), "1", 1).was_staged);
-    assert_whole(&from, packed.id);
+    assert_servable(&from, packed.id);
 
     overwrite(&tree.join("../manifest"), 10, b"rot");
     assert_eq!(to.check(packed.id).unwrap().len(), 1);
-    spread(&from, &to, &packed.signed);
+    transfer(&from, &to, &packed.signed);
     assert!(to.check(packed.id).unwrap().is_empty() && to.partials().unwrap().is_empty());
 }

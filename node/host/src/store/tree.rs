@@ -11,11 +11,11 @@ use baton_release::dedup::ChunkLocation;
 use baton_release::manifest::{EntryKind, Manifest};
 
 use super::disk;
-use super::files::{Files, Use};
+use super::file_cache::{FileCache, OpenMode};
 use super::writeback::Writeback;
-use crate::anchor::Anchor;
+use crate::dir_handle::DirHandle;
 use baton_files::error::StoreError;
-use baton_files::error::{At, in_tree};
+use baton_files::error::{IoContext, path_in_tree};
 use baton_files::walk::RELEASE_MODE_BITS;
 
 /// Ways in which a file was written: with its final mode, or with the private one.
@@ -29,45 +29,49 @@ pub(super) struct Tree {
     pub dir: PathBuf,
     pub manifest: Arc<Manifest>,
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
-    places: OnceLock<Vec<Vec<ChunkLocation>>>,
+    locations: OnceLock<Vec<Vec<ChunkLocation>>>,
     pub writeback: Writeback,
     /// The directory, from the first read or write on.
-    open: OnceLock<Anchor>,
+    handle: OnceLock<DirHandle>,
     /// For each entry, the ways in which it was written.
-    written: Vec<AtomicU8>,
+    write_flags: Vec<AtomicU8>,
 }
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        let (places, writeback, open) = Default::default();
+        let (locations, writeback, open) = Default::default();
         let written = manifest.entries().iter().map(|_| AtomicU8::new(0)).collect();
-        Self { release, dir, manifest, places, writeback, open, written }
+        Self { release, dir, manifest, locations, writeback, handle: open, write_flags: written }
     }
 
-    fn open(&self) -> io::Result<&Anchor> {
-        match self.open.get() {
+    fn handle(&self) -> io::Result<&DirHandle> {
+        match self.handle.get() {
             Some(open) => Ok(open),
             // With the dot, the directory may be a link.
-            None => Anchor::open(&self.dir.join(".")).map(|open| self.open.get_or_init(|| open)),
+            None => {
+                DirHandle::open(&self.dir.join(".")).map(|open| self.handle.get_or_init(|| open))
+            }
         }
     }
 
     /// Returns whether the file of an entry got its final mode when it was written.
     pub fn has_mode(&self, entry: usize) -> bool {
-        self.written.get(entry).is_some_and(|ways| ways.load(Ordering::Relaxed) == WRITTEN_WHOLE)
+        self.write_flags
+            .get(entry)
+            .is_some_and(|flags| flags.load(Ordering::Relaxed) == WRITTEN_WHOLE)
     }
 
     /// Returns the chunk of that number, and every place where it belongs.
     pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkLocation]), StoreError> {
         let at = index as usize;
-        let places = self.places.get_or_init(|| self.manifest.chunk_locations());
-        let chunk = self.manifest.unique_chunks().get(at).zip(places.get(at));
+        let locations = self.locations.get_or_init(|| self.manifest.chunk_locations());
+        let chunk = self.manifest.unique_chunks().get(at).zip(locations.get(at));
         let unknown = StoreError::NoChunk { release: self.release, index };
-        chunk.map(|(chunk, places)| (*chunk, places.as_slice())).ok_or(unknown)
+        chunk.map(|(chunk, locations)| (*chunk, locations.as_slice())).ok_or(unknown)
     }
 
     /// Returns the number of distinct chunks.
-    pub fn chunks(&self) -> u32 {
+    pub fn chunk_count(&self) -> u32 {
         // A manifest with more chunks would have been refused.
         u32::try_from(self.manifest.unique_chunks().len()).unwrap_or(u32::MAX)
     }
@@ -75,45 +79,48 @@ impl Tree {
     /// Returns the path of an entry's file.
     pub fn path(&self, entry: usize) -> PathBuf {
         let entry = self.manifest.entries().get(entry);
-        entry.map_or_else(|| self.dir.clone(), |entry| in_tree(&self.dir, &entry.path))
+        entry.map_or_else(|| self.dir.clone(), |entry| path_in_tree(&self.dir, &entry.path))
     }
 
     /// Reads the bytes at a place; `None` if they do not match the chunk.
     pub fn read(
         &self,
-        files: &Files,
-        place: ChunkLocation,
+        files: &FileCache,
+        location: ChunkLocation,
         chunk: ChunkRef,
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let (path, len) = (self.path(place.entry), chunk.len as usize);
-        let Some(entry) = self.manifest.entries().get(place.entry) else { return Ok(None) };
-        let open = || self.open().and_then(|dir| dir.open_file(&entry.path)).at("open", &path);
-        let file = match self.size(place.entry) == len as u64 {
+        let (path, len) = (self.path(location.entry), chunk.len as usize);
+        let Some(entry) = self.manifest.entries().get(location.entry) else { return Ok(None) };
+        let open = || self.handle().and_then(|dir| dir.open_file(&entry.path)).at("open", &path);
+        let file = match self.size(location.entry) == len as u64 {
             true => Arc::new(open()?),
-            false => files.get((self.release, Use::Read, place.entry), open)?,
+            false => files.get((self.release, OpenMode::Read, location.entry), open)?,
         };
-        let bytes = disk::read_at(&file, &path, place.offset, len)?;
+        let bytes = disk::read_at(&file, &path, location.offset, len)?;
         Ok(bytes.filter(|bytes| chunk.matches(bytes)))
     }
 
     /// Writes verified bytes to a place. Creates the file if it is not there.
     pub fn write(
         &self,
-        files: &Files,
-        place: ChunkLocation,
+        files: &FileCache,
+        location: ChunkLocation,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
-        let mark =
-            |way| self.written.get(place.entry).map(|ways| ways.fetch_or(way, Ordering::Relaxed));
-        if let Some(entry) = self.manifest.entries().get(place.entry)
+        let mark = |flag| {
+            self.write_flags
+                .get(location.entry)
+                .map(|flags| flags.fetch_or(flag, Ordering::Relaxed))
+        };
+        if let Some(entry) = self.manifest.entries().get(location.entry)
             && let EntryKind::File { mode, size, .. } = entry.kind
             && size == bytes.len() as u64
-            && disk::suits_one_write(mode, bytes)
+            && disk::can_write_whole(mode, bytes)
         {
             let write = |dir| disk::write_whole(dir, &entry.path, mode & RELEASE_MODE_BITS, bytes);
-            match self.open().and_then(write) {
+            match self.handle().and_then(write) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error).at("write", &self.path(place.entry)),
+                Err(error) => return Err(error).at("write", &self.path(location.entry)),
                 Ok(()) => {
                     mark(WRITTEN_WHOLE);
                     return Ok(());
@@ -121,20 +128,20 @@ impl Tree {
             }
         }
         mark(OPENED_TO_FILL);
-        let (path, size) = (self.path(place.entry), self.size(place.entry));
+        let (path, size) = (self.path(location.entry), self.size(location.entry));
         // A hole would not give the file its length.
         let file = match size == bytes.len() as u64 && !disk::is_zero(bytes) {
             true => Arc::new(disk::open_to_fill(&path)?),
-            false => files.get((self.release, Use::Fill, place.entry), || {
+            false => files.get((self.release, OpenMode::Write, location.entry), || {
                 let file = disk::open_to_fill(&path)?;
                 disk::set_len(&file, &path, size).map(|()| file)
             })?,
         };
-        disk::write_at(&file, &path, place.offset, bytes)?;
+        disk::write_at(&file, &path, location.offset, bytes)?;
         if bytes.len() >= disk::WRITEBACK_BYTES_MIN {
-            let range = place.offset..place.offset + bytes.len() as u64;
+            let range = location.offset..location.offset + bytes.len() as u64;
             let lost = |cause| StoreError::LostWrite { path: self.dir.clone(), cause };
-            self.writeback.follow(file, range).map_err(lost)?;
+            self.writeback.throttle(file, range).map_err(lost)?;
         }
         Ok(())
     }

@@ -14,14 +14,14 @@ use baton_rollout::agent::releases::CheckScope;
 use rustix::fs::{FileType, Stat};
 
 use super::owner::is_restricted;
-use super::{Store, disk, readers};
-use crate::anchor::Anchor;
+use super::{Store, acl, disk};
+use crate::dir_handle::DirHandle;
 
 impl Store {
     /// Returns whether the object in `tree` can be read, and is what its entry describes.
     pub(super) fn is_intact(
         &self,
-        tree: &Anchor,
+        tree: &DirHandle,
         entry: &ManifestEntry,
         scope: CheckScope,
     ) -> bool {
@@ -36,7 +36,7 @@ impl Store {
 
     fn is_intact_file(
         &self,
-        tree: &Anchor,
+        tree: &DirHandle,
         entry: &ManifestEntry,
         found: &Stat,
         scope: CheckScope,
@@ -45,8 +45,8 @@ impl Store {
         // The types of these numbers differ between systems.
         let has_mode = |mode: u32| u64::from(found.st_mode & 0o7777) == u64::from(mode);
         let mode = mode & RELEASE_MODE_BITS;
-        let is_shared = || {
-            has_mode(readers::shown_mode(mode)) && !readers::of(&tree.join(&entry.path)).is_empty()
+        let has_acl = || {
+            has_mode(acl::mode_with_acl(mode)) && !acl::readers(&tree.join(&entry.path)).is_empty()
         };
         let is_cached = || {
             scope == CheckScope::Unverified && self.hashes.get(found.into()) == Some(digest(chunks))
@@ -54,15 +54,15 @@ impl Store {
         let read = || read_digest(&tree.open_file(&entry.path)?, chunks, |_| {});
         FileType::from_raw_mode(found.st_mode).is_file()
             && i128::from(found.st_size) == i128::from(*size)
-            && (has_mode(mode) || is_shared())
+            && (has_mode(mode) || has_acl())
             && (is_cached() || self.hashes.read(found.into(), read).is_ok())
     }
 
     /// Links a file of an earlier release into the new tree at `directory`, if it equals `entry`.
-    pub(super) fn link_intact(
+    pub(super) fn link_if_intact(
         &self,
-        earlier: &Anchor,
-        (tree, directory): (&Anchor, &Path),
+        earlier: &DirHandle,
+        (tree, directory): (&DirHandle, &Path),
         entry: &ManifestEntry,
     ) -> Result<bool, StoreError> {
         // A restricted file is given to the user of its service, who could then change it in both releases.
@@ -112,7 +112,7 @@ pub fn read_digest(
 }
 
 /// Returns the offsets at which a file has the right chunk.
-pub(super) fn good_offsets(
+pub(super) fn valid_offsets(
     file: &File,
     path: &Path,
     chunks: &[ChunkRef],
@@ -134,28 +134,28 @@ mod tests {
     use baton_base::id::ReleaseId;
     use tempfile::TempDir;
 
-    use super::super::Place;
+    use super::super::Placeholder;
     use super::super::tests::{pack, temp, write};
     use super::*;
 
     /// Store whose first release has the file `page`, which was checked.
-    struct Server {
+    struct Fixture {
         store: Store,
         first: ReleaseId,
         source: TempDir,
         _data: TempDir,
     }
 
-    impl Server {
+    impl Fixture {
         fn new() -> Self {
             let (data, source) = (temp(), temp());
             let store = Store::open(data.path()).unwrap();
             write(source.path(), "page", b"one", 0o644);
             let first = pack(&store, source.path(), "1", 1).id;
-            let server = Self { store, first, source, _data: data };
-            server.edit("one");
-            assert!(!server.is_damaged(first));
-            server
+            let fixture = Self { store, first, source, _data: data };
+            fixture.edit("one");
+            assert!(!fixture.is_damaged(first));
+            fixture
         }
 
         fn page(&self, release: ReleaseId) -> PathBuf {
@@ -190,12 +190,12 @@ mod tests {
 
         fn mount(&self, release: ReleaseId) {
             next_tick();
-            let places = [("media".into(), Place::Directory)];
-            self.store.mountable(release, &"web".parse().unwrap(), &places).unwrap();
+            let places = [("media".into(), Placeholder::Directory)];
+            self.store.mountable_tree(release, &"web".parse().unwrap(), &places).unwrap();
         }
 
         fn is_damaged(&self, release: ReleaseId) -> bool {
-            !self.store.check_doubtful(release).unwrap().is_empty()
+            !self.store.check_changed(release).unwrap().is_empty()
         }
     }
 
@@ -204,62 +204,62 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_file_is_not_read_in_an_update_and_the_scrub_finds_its_corruption() {
-        let server = Server::new();
-        server.corrupt();
-        server.mount(server.first);
-        let second = server.update();
-        assert!(!server.is_damaged(server.first), "a rollback has read the file");
+    fn update_skips_an_unchanged_file_and_the_scrub_finds_its_corruption() {
+        let fixture = Fixture::new();
+        fixture.corrupt();
+        fixture.mount(fixture.first);
+        let second = fixture.update();
+        assert!(!fixture.is_damaged(fixture.first), "a rollback has read the file");
         next_tick();
-        server.store.forget_packed(server.first);
-        assert_eq!(server.store.retain(&[second].into()).unwrap(), [server.first]);
-        assert_eq!(fs::read(server.page(second)).unwrap(), b"rot");
-        assert!(!server.is_damaged(second), "the file was read");
-        assert_eq!(server.store.scrub(&mut |_| {}).corrupt, [second]);
-        assert!(server.is_damaged(second));
+        fixture.store.forget_packed(fixture.first);
+        assert_eq!(fixture.store.retain(&[second].into()).unwrap(), [fixture.first]);
+        assert_eq!(fs::read(fixture.page(second)).unwrap(), b"rot");
+        assert!(!fixture.is_damaged(second), "the file was read");
+        assert_eq!(fixture.store.scrub(&mut |_| {}).corrupt, [second]);
+        assert!(fixture.is_damaged(second));
     }
 
     #[test]
-    fn a_link_hides_no_edit_and_the_next_release_does_not_get_it() {
-        let server = Server::new();
-        server.edit("two");
-        server.mount(server.first);
-        assert_eq!(fs::read(server.page(server.update())).unwrap(), b"one");
-        assert_eq!(fs::read(server.page(server.first)).unwrap(), b"two");
-        assert!(server.is_damaged(server.first));
+    fn edit_is_detected_after_linking_and_stays_out_of_the_next_release() {
+        let fixture = Fixture::new();
+        fixture.edit("two");
+        fixture.mount(fixture.first);
+        assert_eq!(fs::read(fixture.page(fixture.update())).unwrap(), b"one");
+        assert_eq!(fs::read(fixture.page(fixture.first)).unwrap(), b"two");
+        assert!(fixture.is_damaged(fixture.first));
     }
 
     #[test]
-    fn the_scrub_reads_a_shared_file_once_and_names_each_release_with_it() {
-        let server = Server::new();
-        let second = server.update();
-        assert_eq!(server.page(server.first).metadata().unwrap().nlink(), 3);
-        server.corrupt();
+    fn scrub_reads_a_shared_file_once_and_reports_all_of_its_releases() {
+        let fixture = Fixture::new();
+        let second = fixture.update();
+        assert_eq!(fixture.page(fixture.first).metadata().unwrap().nlink(), 3);
+        fixture.corrupt();
         let mut bytes = 0;
-        assert_eq!(server.store.scrub(&mut |read| bytes += read).corrupt, [server.first, second]);
+        assert_eq!(fixture.store.scrub(&mut |read| bytes += read).corrupt, [fixture.first, second]);
         assert_eq!(bytes, 3);
     }
 
     #[test]
-    fn the_scrub_names_an_edit_until_the_file_is_restored() {
-        let server = Server::new();
-        server.edit("two");
-        let (result, page) = (server.store.scrub(&mut |_| {}), server.page(server.first));
+    fn scrub_reports_an_edit_until_the_file_is_restored() {
+        let fixture = Fixture::new();
+        fixture.edit("two");
+        let (result, page) = (fixture.store.scrub(&mut |_| {}), fixture.page(fixture.first));
         assert_eq!(result.corrupt, []);
-        assert!(server.is_damaged(server.first));
-        server.mount(server.first);
-        assert_eq!(result.differences[0].first_remaining(), Some(page.clone()));
-        server.edit("six");
-        assert_eq!(result.differences[0].first_remaining(), Some(page.clone()));
+        assert!(fixture.is_damaged(fixture.first));
+        fixture.mount(fixture.first);
+        assert_eq!(result.modified[0].first_remaining(), Some(page.clone()));
+        fixture.edit("six");
+        assert_eq!(result.modified[0].first_remaining(), Some(page.clone()));
         fs::write(&page, "one").unwrap();
-        assert_eq!(result.differences[0].first_remaining(), None);
+        assert_eq!(result.modified[0].first_remaining(), None);
     }
 
     #[test]
-    fn a_full_check_trusts_no_hash() {
-        let server = Server::new();
-        server.corrupt();
-        assert_eq!(server.store.check(server.first).unwrap(), [server.page(server.first)]);
-        assert!(server.is_damaged(server.first));
+    fn full_check_ignores_cached_hashes() {
+        let fixture = Fixture::new();
+        fixture.corrupt();
+        assert_eq!(fixture.store.check(fixture.first).unwrap(), [fixture.page(fixture.first)]);
+        assert!(fixture.is_damaged(fixture.first));
     }
 }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use super::disk;
-use super::partial::locked;
+use super::partial::lock_ignoring_poison;
 
 /// Bytes between two writes that are awaited. A disk works roughly in order, so the writes between them need no open file.
 const STEP_BYTES: u64 = 8 * 1024 * 1024;
@@ -35,14 +35,14 @@ struct Steps {
 
 impl Writeback {
     /// Records a write, and waits if the disk is too far behind.
-    pub fn follow(&self, file: Arc<File>, range: Range<u64>) -> io::Result<()> {
-        let due = locked(&self.0).add((file, range));
+    pub fn throttle(&self, file: Arc<File>, range: Range<u64>) -> io::Result<()> {
+        let due = lock_ignoring_poison(&self.0).add((file, range));
         due.map_or(Ok(()), |(file, range)| disk::await_writeback(&file, range))
     }
 
     /// Closes the files of all writes. A program cannot be started while it is open for writing.
     pub fn close(&self) {
-        locked(&self.0).ends.clear();
+        lock_ignoring_poison(&self.0).ends.clear();
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_waits_for_what_it_has_written_64_mib_ago() {
+    fn writer_waits_for_the_write_from_64_mib_earlier() {
         let (file, mut steps) = (Arc::new(tempfile::tempfile().unwrap()), Steps::default());
         let write = |mib: u64| {
             let (_, awaited) = steps.add((Arc::clone(&file), (mib - 1) << 20..mib << 20))?;

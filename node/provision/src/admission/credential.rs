@@ -9,20 +9,20 @@ use baton_mesh::trust::credential::{Credential, Rights, Scope, SignedCredential,
 use baton_mesh::trust::key::SecretKey;
 
 use super::token;
-use baton_api::caller::{Caller, person};
-use baton_api::exit::Failed;
+use baton_api::context::{ClientContext, user_name};
+use baton_api::exit::CommandError;
 use baton_api::request::CredentialRequest;
 use baton_host::keys;
 
 /// Makes a key with these rights, and announces it to the mesh.
 pub async fn issue(
-    caller: &Caller,
+    context: &ClientContext,
     name: KeyName,
     mut rights: Rights,
     expires: Option<UnixTime>,
-) -> Result<Signer, Failed> {
-    let root = token::mesh_key(caller)?;
-    let key = SecretKey::from_seed(keys::random().map_err(Failed::error)?);
+) -> Result<Signer, CommandError> {
+    let root = token::mesh_key(context)?;
+    let key = SecretKey::from_seed(keys::random_seed().map_err(CommandError::error)?);
     let permissions = std::mem::take(&mut rights.permissions);
     let signer = Signer::issue(&root, key, name, rights, expires);
     let credential = match permissions.is_empty() {
@@ -30,31 +30,36 @@ pub async fn issue(
         false => SignedCredential::issue(&root, &signer.credential().with_permissions(permissions)),
     };
     // Without this entry, the key could not be listed or revoked before its first use.
-    announce(caller, credential).await?;
+    announce(context, credential).await?;
     Ok(signer)
 }
 
 /// Lets a key that signs releases deploy them to a further group. Returns whether it could not do so before.
-pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Result<bool, Failed> {
+pub async fn grant_deploy(
+    context: &ClientContext,
+    key: KeyId,
+    group: &GroupName,
+) -> Result<bool, CommandError> {
     fn scope<T: Ord + FromStr>(names: Option<Vec<String>>) -> Scope<T> {
-        names.map_or(Scope::All, |it| {
-            Scope::Only(it.iter().filter_map(|it| it.parse().ok()).collect_set())
+        names.map_or(Scope::All, |list| {
+            Scope::Only(list.iter().filter_map(|it| it.parse().ok()).collect_set())
         })
     }
-    let known = caller.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
+    let known =
+        context.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
     let known = known.filter(|it| !it.is_revoked).ok_or_else(|| {
-        Failed::refused("the key of that server is revoked. Give it another: baton key new, and there baton key use")
+        CommandError::refused("the key of that server is revoked. Give it another: baton key new, and there baton key use")
     })?;
     let (deployments, groups) = (scope(Some(known.deployments)), scope(known.groups));
     if deployments.contains(group) || groups.contains(group) {
         return Ok(false);
     }
     let (root, deployments) =
-        (token::mesh_key(caller)?, deployments.union(Scope::Only([group.clone()].into())));
+        (token::mesh_key(context)?, deployments.union(Scope::Only([group.clone()].into())));
     let credential = Credential {
         mesh: MeshId(root.public()),
         key,
-        name: known.name.parse().map_err(Failed::error)?,
+        name: known.name.parse().map_err(CommandError::error)?,
         serial: known.serial.saturating_add(1),
         expires: known.expires.map(UnixTime),
         rights: Rights {
@@ -64,11 +69,14 @@ pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Resul
             permissions: known.permissions.into_iter().collect_set(),
         },
     };
-    announce(caller, SignedCredential::issue(&root, &credential)).await.map(|()| true)
+    announce(context, SignedCredential::issue(&root, &credential)).await.map(|()| true)
 }
 
 /// Announces a new credential, or its revocation, to the mesh.
-pub async fn announce(caller: &Caller, credential: SignedCredential) -> Result<(), Failed> {
-    let request = CredentialRequest { credential, person: person() };
-    caller.client.set_credential(&request).await.map(drop)
+pub async fn announce(
+    context: &ClientContext,
+    credential: SignedCredential,
+) -> Result<(), CommandError> {
+    let request = CredentialRequest { credential, person: user_name() };
+    context.client.set_credential(&request).await.map(drop)
 }

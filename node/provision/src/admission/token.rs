@@ -11,15 +11,15 @@ use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TokenTerms};
 
-use baton_api::caller::{Caller, person};
-use baton_api::exit::Failed;
+use baton_api::context::{ClientContext, user_name};
+use baton_api::exit::CommandError;
 use baton_api::request::TokenRequest;
-use baton_api::wall_clock::since_1970;
+use baton_api::wall_clock::unix_time;
 use baton_host::keys::{self, KeyFile, MeshFile};
 
 /// Conditions of a new token.
 #[derive(Clone, Debug)]
-pub struct NewToken {
+pub struct JoinTokenOptions {
     /// How many machines may join with the token.
     pub uses: u32,
     /// How long the token is valid.
@@ -34,7 +34,7 @@ pub struct NewToken {
     pub addresses: Vec<NodeAddress>,
 }
 
-impl NewToken {
+impl JoinTokenOptions {
     /// Conditions of a token that admits one machine with these rights within the default time.
     pub fn for_one(role: MemberRole, rights: &ServerRights) -> Self {
         let names = |scope: &Scope<GroupName>| match scope {
@@ -55,63 +55,67 @@ impl NewToken {
         if self.groups.is_empty() && self.balancers.is_empty() {
             return ServerRights::all();
         }
-        ServerRights { groups: only(&self.groups), balancers: only(&self.balancers) }
+        ServerRights { groups: scope_of(&self.groups), balancers: scope_of(&self.balancers) }
     }
 }
 
 /// Returns the scope of these groups alone.
-pub fn only(groups: &[GroupName]) -> Scope<GroupName> {
+pub fn scope_of(groups: &[GroupName]) -> Scope<GroupName> {
     Scope::Only(groups.iter().cloned().collect_set())
 }
 
 /// Returns whether this node holds the mesh's key, and so can issue tokens.
-pub fn can_issue(caller: &Caller) -> bool {
-    keys::load(&caller.data_dir, KeyFile::Root).is_ok_and(|root| root.is_some())
+pub fn can_issue(context: &ClientContext) -> bool {
+    keys::load(&context.data_dir, KeyFile::Root).is_ok_and(|root| root.is_some())
 }
 
 /// Returns the mesh's key, which signs tokens and credentials.
-pub fn mesh_key(caller: &Caller) -> Result<SecretKey, Failed> {
-    let dir = &caller.data_dir;
-    let root = keys::load(dir, KeyFile::Root).map_err(Failed::error)?;
+pub fn mesh_key(context: &ClientContext) -> Result<SecretKey, CommandError> {
+    let dir = &context.data_dir;
+    let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
     root.ok_or_else(|| {
         let text = "this node does not hold the mesh's key: run this on the server that founded the mesh. If that server is \
                     lost, first run baton recover here";
-        Failed::refused(format!("{text} (looked in {})", dir.display()))
+        CommandError::refused(format!("{text} (looked in {})", dir.display()))
     })
 }
 
 /// Makes a token, and announces it to the mesh.
-pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> {
-    let dir = &caller.data_dir;
-    let root = mesh_key(caller)?;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
-    let mesh = mesh.ok_or_else(|| Failed::refused("this node is in no mesh: baton init NAME"))?;
-    let mut contacts = voters(caller).await?;
+pub async fn issue(
+    context: &ClientContext,
+    new: JoinTokenOptions,
+) -> Result<JoinToken, CommandError> {
+    let dir = &context.data_dir;
+    let root = mesh_key(context)?;
+    let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
+    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
+    let mesh =
+        mesh.ok_or_else(|| CommandError::refused("this node is in no mesh: baton init NAME"))?;
+    let mut contacts = voters(context).await?;
     if !new.addresses.is_empty() {
         contacts.addresses = new.addresses.iter().map(ToString::to_string).collect();
     }
-    let expires = UnixTime(since_1970().saturating_add(new.ttl).as_secs());
+    let expires = UnixTime(unix_time().saturating_add(new.ttl).as_secs());
     let role = if new.witness { MemberRole::Witness } else { MemberRole::Member };
-    let secret = keys::random().map_err(Failed::error)?;
+    let secret = keys::random_seed().map_err(CommandError::error)?;
     let terms = TokenTerms { expires, uses: new.uses, role, rights: new.rights() };
     let token = JoinToken::issue(&root, mesh.name, secret, terms, contacts);
     // Without this entry, the token could not be listed or withdrawn before its first use.
-    let request = TokenRequest { grant: token.signed_grant(), person: person() };
-    caller.client.announce_token(&request).await?;
+    let request = TokenRequest { grant: token.signed_grant(), person: user_name() };
+    context.client.announce_token(&request).await?;
     Ok(token)
 }
 
 /// Returns the voters that the running node knows, this node first. Joining machines believe only them.
-async fn voters(caller: &Caller) -> Result<MeshContacts, Failed> {
-    let client = &caller.client;
-    let ask = async {
+async fn voters(context: &ClientContext) -> Result<MeshContacts, CommandError> {
+    let client = &context.client;
+    let query = async {
         let status = client.status().await?;
         let nodes = client.nodes().await?;
-        Ok::<_, Failed>((status, nodes))
+        Ok::<_, CommandError>((status, nodes))
     };
-    let (status, mut nodes) = ask.await.map_err(|failed| {
-        Failed::refused(format!(
+    let (status, mut nodes) = query.await.map_err(|failed| {
+        CommandError::refused(format!(
             "a token names the mesh's voters, and only the running node knows them. Start it first ({})",
             failed.message
         ))
@@ -119,13 +123,13 @@ async fn voters(caller: &Caller) -> Result<MeshContacts, Failed> {
     nodes.retain(|node| node.votes);
     nodes.sort_by_key(|node| node.id != status.id);
     if nodes.is_empty() {
-        return Err(Failed::error("the node is not up yet; try again in a few seconds"));
+        return Err(CommandError::error("the node is not up yet; try again in a few seconds"));
     }
     let voters = nodes.iter().filter_map(|node| node.id.parse().ok()).collect();
     let voters = KnownVoters { as_of: LogIndex(status.applied), nodes: voters };
     let addresses: Vec<_> = nodes.into_iter().flat_map(|node| node.addresses).collect();
-    if addresses.iter().all(|it| it.starts_with("127.") || it.starts_with("[::1]")) {
-        caller.console.warn(&format!(
+    if addresses.iter().all(|address| address.starts_with("127.") || address.starts_with("[::1]")) {
+        context.console.warn(&format!(
             "baton: the token names only {}, which no other machine can reach: set `listen` or `advertise` in \
              the config, or give --address",
             addresses.join(", ")));

@@ -8,14 +8,14 @@ use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::port_owner::foreign_listener;
 use baton_spec::service::{Readiness, ReadinessProbe};
 
-use super::{Request, kept};
-use baton_api::exit::Failed;
+use super::{AdoptOptions, persist_paths};
+use baton_api::exit::CommandError;
 use baton_host::config::UnitConfig;
 use baton_host::mounts;
-use baton_service::directory::Directory;
-use baton_service::listener::{self, Family};
+use baton_service::directory::GroupDirectory;
+use baton_service::listener::{self, ServiceProcesses};
 use baton_service::probe::probe;
-use baton_service::secrets::Secrets;
+use baton_service::secrets::SecretRedactor;
 use baton_service::systemd::{Systemd, UnitSettings, UnitState};
 
 /// Paths at which services usually say whether they are ready.
@@ -28,15 +28,15 @@ const UNKNOWN_PATH: &str = "/baton-adopt-asks-for-no-such-page";
 const SHARED_UNITS: [&str; 4] = ["fpm", "nginx", "apache2", "httpd"];
 
 /// State of a listening socket in `/proc/net/tcp`.
-const LISTENS: &str = "0A";
+const TCP_LISTEN: &str = "0A";
 
 /// Service that is to be adopted.
-pub(super) struct Service {
+pub(super) struct InspectedService {
     pub(super) unit: UnitConfig,
     pub(super) workers: Vec<String>,
     pub(super) together: Vec<String>,
     /// Reason why only the service's own units can see its releases.
-    pub(super) private_because: Option<String>,
+    pub(super) private_reason: Option<String>,
     pub(super) port: u16,
     /// Other program that has the port.
     pub(super) port_owner: Option<String>,
@@ -47,52 +47,53 @@ pub(super) struct Service {
     pub(super) archives: Vec<String>,
 }
 
-impl Service {
+impl InspectedService {
     /// Asks systemd and the kernel for everything that the request leaves open.
-    pub(super) async fn inspect(request: &Request) -> Result<Self, Failed> {
+    pub(super) async fn inspect(request: &AdoptOptions) -> Result<Self, CommandError> {
         let (name, workers) =
             (request.name(), request.units.iter().skip(1).cloned().collect::<Vec<_>>());
         let mut systemd = Systemd::default();
-        let process = process_of(&mut systemd, name).await?;
+        let process = main_pid(&mut systemd, name).await?;
         for other in workers.iter().chain(&request.together) {
-            process_of(&mut systemd, other).await?;
+            main_pid(&mut systemd, other).await?;
         }
-        let settings = systemd.settings(name).await.map_err(Failed::error)?;
+        let settings = systemd.settings(name).await.map_err(CommandError::error)?;
         let directory = directory(request, &settings)?;
         let mut persist = match request.persist.as_slice() {
-            [] => kept::propose(&directory, process, settings.started),
+            [] => persist_paths::propose(&directory, process, settings.started),
             named => named.to_vec(),
         };
         // systemd reads these files at the server's own path, before the unit has its release. A release may lack them.
         for unit in request.units.iter().chain(&request.together) {
-            for file in systemd.environment_files(unit).await.map_err(Failed::error)? {
+            for file in systemd.environment_files(unit).await.map_err(CommandError::error)? {
                 let Ok(below) = file.strip_prefix(&directory) else { continue };
                 if file.exists() && !persist.iter().any(|kept| below.starts_with(kept)) {
                     persist.push(below.display().to_string());
                 }
             }
         }
-        let unit = UnitConfig::adopted(name, &directory, &persist).map_err(Failed::refused)?;
+        let unit =
+            UnitConfig::adopted(name, &directory, &persist).map_err(CommandError::refused)?;
         if let Some(missing) = unit.persist.iter().find(|it| !unit.directory.join(it).exists()) {
             let text = format!("--persist {}: is not in {directory}", missing.display());
-            return Err(Failed::refused(text));
+            return Err(CommandError::refused(text));
         }
-        let port = port_of(request, &ports_in(&settings.cgroup))?;
+        let port = choose_port(request, &cgroup_ports(&settings.cgroup))?;
         let others = [workers.as_slice(), &request.together].concat();
-        let listeners = listener::on_port(port, &Family::Units { main: process, others })
-            .map_err(Failed::refused)?;
+        let listeners = listener::on_port(port, &ServiceProcesses::Units { main: process, others })
+            .map_err(CommandError::refused)?;
         let port_owner =
             foreign_listener(&listeners, None).map(|(_, it)| it.port_owner_value().to_owned());
-        let archives = kept::web_archives(&unit.directory);
-        let ready = readiness(request, port, &archives).await?;
+        let archives = persist_paths::web_archives(&unit.directory);
+        let ready = find_probe(request, port, &archives).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
         let (together, private_because) =
-            (request.together.clone(), private_because(request, &unit)?);
+            (request.together.clone(), private_reason(request, &unit)?);
         Ok(Self {
             unit,
             workers,
             together,
-            private_because,
+            private_reason: private_because,
             port,
             port_owner,
             user,
@@ -102,8 +103,8 @@ impl Service {
         })
     }
 
-    pub(super) fn in_words(&self) -> String {
-        let ready = ready_in_words(&self.ready);
+    pub(super) fn describe(&self) -> String {
+        let ready = describe_probe(&self.ready);
         let persist: Vec<_> = self.unit.persist.iter().map(|it| it.display().to_string()).collect();
         let kept = match persist.as_slice() {
             [] => "nothing in it belongs to the server".to_owned(),
@@ -116,13 +117,13 @@ impl Service {
             [] => String::new(),
             units => format!("\nrestarted together with it: {}", units.join(", ")),
         };
-        let sight = match &self.private_because {
+        let visibility = match &self.private_reason {
             None => "\nfrom the first deployment on, nginx, cron and a shell see the release in that directory, too".to_owned(),
-            Some(why) => format!("\nwarning: nginx, cron and a shell will go on seeing the present files, and no release, because {why}"),
+            Some(reason) => format!("\nwarning: nginx, cron and a shell will go on seeing the present files, and no release, because {reason}"),
         };
         let owner = self.port_owner.as_ref().map(|it| format!(" of {it}")).unwrap_or_default();
         format!(
-            "{}: {}, user {}, port {}{owner}, {ready}; {kept}{together}{sight}{warning}",
+            "{}: {}, user {}, port {}{owner}, {ready}; {kept}{together}{visibility}{warning}",
             self.unit.name,
             self.unit.directory.display(),
             self.user,
@@ -133,20 +134,23 @@ impl Service {
     /// Returns a `baton.toml` for the service.
     pub(super) fn definition(&self) -> String {
         let name = self.unit.name.split(['.', '@']).next().unwrap_or_default();
-        let mut text = definition(name, &self.ready, self.port);
+        let mut text = base_definition(name, &self.ready, self.port);
         if !self.archives.is_empty() {
             let unpacked =
                 toml::Value::from(Vec::from_iter(self.archives.iter().map(|it| format!("/{it}/"))));
             text = text.replacen("\n\n[ready]", &format!("\nexclude = {unpacked}\n\n[ready]"), 1);
         }
         let host = self.host.as_deref().filter(|_| matches!(self.ready, ReadinessProbe::Http(_)));
-        text + &host.map(|it| format!("host = {}\n", toml::Value::from(it))).unwrap_or_default()
+        text + &host.map(|name| format!("host = {}\n", toml::Value::from(name))).unwrap_or_default()
     }
 }
 
 /// Returns why the directory cannot show releases to other programs. Refuses units and files that belong to another group.
-fn private_because(request: &Request, unit: &UnitConfig) -> Result<Option<String>, Failed> {
-    let config = super::load(&request.config)?;
+fn private_reason(
+    request: &AdoptOptions,
+    unit: &UnitConfig,
+) -> Result<Option<String>, CommandError> {
+    let config = super::load_config(&request.config)?;
     let mut reason = None;
     for (name, other) in &config.groups {
         if *name == request.group {
@@ -156,13 +160,13 @@ fn private_because(request: &Request, unit: &UnitConfig) -> Result<Option<String
         let (theirs, mut ours) =
             (other.unit_names(), request.units.iter().chain(&request.together));
         if let Some(taken) = ours.find(|it| theirs.contains(it)) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{taken} belongs to the group {name} already. To end that: baton unadopt -g {name}"
             )));
         }
-        let shows = Directory::new(&other.unit.directory, &other.unit.persist).has_views();
+        let shows = GroupDirectory::new(&other.unit.directory, &other.unit.persist).has_views();
         if shows && other.unit.covers(unit) {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{} is among the files of the group {name}. If {} runs from the same files, add it to units or together in [groups.{name}]",
                 unit.directory.display(),
                 unit.name
@@ -174,7 +178,8 @@ fn private_because(request: &Request, unit: &UnitConfig) -> Result<Option<String
     }
     let is_mounted = mounts::points()
         .is_ok_and(|all| unit.directory.canonicalize().is_ok_and(|it| all.contains(&it)));
-    let is_apart = is_mounted || !Directory::new(&unit.directory, &unit.persist).can_have_views();
+    let is_apart =
+        is_mounted || !GroupDirectory::new(&unit.directory, &unit.persist).can_have_views();
     Ok(reason.or(is_apart.then(|| "the directory is on another mount than its parent".to_owned())))
 }
 
@@ -188,34 +193,37 @@ fn shared_unit_advice(unit: &str) -> Option<String> {
     })
 }
 
-/// Returns the port at which the service gets its users. `own` are those at which it listens itself.
-fn port_of(request: &Request, own: &BTreeSet<u16>) -> Result<u16, Failed> {
+/// Returns the port at which the service gets its users. `listening_ports` are those at which it listens itself.
+fn choose_port(
+    request: &AdoptOptions,
+    listening_ports: &BTreeSet<u16>,
+) -> Result<u16, CommandError> {
     let (name, is_probe_named) =
         (request.name(), request.ready.is_some() || request.host.is_some());
     let port = match request.port {
-        Some(port) if own.contains(&port) || is_probe_named => Ok(port),
-        Some(port) => Err(Failed::refused(format!(
+        Some(port) if listening_ports.contains(&port) || is_probe_named => Ok(port),
+        Some(port) => Err(CommandError::refused(format!(
             "{name} does not listen at port {port}, so a page there may be of another site, and stay well when a release is \
              broken. Name a page that needs {name}: --ready PATH, and --host NAME if the web server has several sites"
         ))),
-        None => only_port(own),
+        None => only_port(listening_ports),
     };
     port.map_err(|failed| match shared_unit_advice(name) {
-        Some(advice) => Failed::refused(format!("{}\nBesides, {advice}", failed.message)),
+        Some(advice) => CommandError::refused(format!("{}\nBesides, {advice}", failed.message)),
         None => failed,
     })
 }
 
-async fn process_of(systemd: &mut Systemd, name: &str) -> Result<u32, Failed> {
-    match systemd.state(name).await.map_err(Failed::error)? {
+async fn main_pid(systemd: &mut Systemd, name: &str) -> Result<u32, CommandError> {
+    match systemd.state(name).await.map_err(CommandError::error)? {
         UnitState::Running { process, .. } => Ok(process),
-        _ => Err(Failed::refused(format!(
+        _ => Err(CommandError::refused(format!(
             "{name} does not run: systemctl status {name}. A new server needs no adoption, only the unit and the node.toml of the others"
         ))),
     }
 }
 
-pub(super) fn ready_in_words(ready: &ReadinessProbe) -> String {
+pub(super) fn describe_probe(ready: &ReadinessProbe) -> String {
     match ready {
         ReadinessProbe::Http(url) => format!("ready at {url}"),
         _ => "ready when it accepts connections".to_owned(),
@@ -223,7 +231,7 @@ pub(super) fn ready_in_words(ready: &ReadinessProbe) -> String {
 }
 
 /// Returns the part of a `baton.toml` that every service needs.
-pub(super) fn definition(name: &str, ready: &ReadinessProbe, port: u16) -> String {
+pub(super) fn base_definition(name: &str, ready: &ReadinessProbe, port: u16) -> String {
     let port = format!(":{port}");
     let ready = match ready {
         ReadinessProbe::Http(url) => format!("http = \"{}\"", url.replacen(&port, ":${port}", 1)),
@@ -235,10 +243,10 @@ pub(super) fn definition(name: &str, ready: &ReadinessProbe, port: u16) -> Strin
     )
 }
 
-fn directory(request: &Request, settings: &UnitSettings) -> Result<String, Failed> {
+fn directory(request: &AdoptOptions, settings: &UnitSettings) -> Result<String, CommandError> {
     if !settings.root.is_empty() {
         let text = format!("{} has a RootDirectory, which is not supported", request.name());
-        return Err(Failed::refused(text));
+        return Err(CommandError::refused(text));
     }
     let named = request.directory.clone().or_else(|| {
         let directory = settings.directory.trim_start_matches('!');
@@ -246,32 +254,32 @@ fn directory(request: &Request, settings: &UnitSettings) -> Result<String, Faile
     });
     named.ok_or_else(|| {
         let text = format!("{} has no WorkingDirectory: name it with --directory", request.name());
-        Failed::refused(text)
+        CommandError::refused(text)
     })
 }
 
 /// Returns the ports at which the processes of a control group accept connections.
-pub(super) fn ports_in(cgroup: &str) -> BTreeSet<u16> {
+pub(super) fn cgroup_ports(cgroup: &str) -> BTreeSet<u16> {
     // With the first version of control groups, as on Red Hat 8 and Ubuntu 20.04, systemd has a hierarchy of its own.
     let read =
         |hierarchy| fs::read_to_string(format!("/sys/fs/cgroup{hierarchy}{cgroup}/cgroup.procs"));
     let processes = read("").or_else(|_| read("/systemd"));
-    processes.unwrap_or_default().lines().flat_map(ports_of).collect_set()
+    processes.unwrap_or_default().lines().flat_map(process_ports).collect_set()
 }
 
-pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, Failed> {
+pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, CommandError> {
     match (ports.first(), ports.len()) {
         (Some(port), 1) => Ok(*port),
         (None, _) => {
-            Err(Failed::refused("the service listens at no TCP port: name one with --port"))
+            Err(CommandError::refused("the service listens at no TCP port: name one with --port"))
         }
-        _ => {
-            Err(Failed::refused(format!("the service listens at {ports:?}: name one with --port")))
-        }
+        _ => Err(CommandError::refused(format!(
+            "the service listens at {ports:?}: name one with --port"
+        ))),
     }
 }
 
-fn ports_of(process: &str) -> BTreeSet<u16> {
+fn process_ports(process: &str) -> BTreeSet<u16> {
     let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
     let links = files.filter_map(|file| fs::read_link(file.path()).ok());
     let sockets: BTreeSet<String> = links
@@ -291,18 +299,18 @@ fn listening(table: &str, sockets: &BTreeSet<String>) -> Vec<u16> {
         let fields: Vec<_> = line.split_whitespace().collect();
         let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
         let (_, port) = local.rsplit_once(':')?;
-        (*state == LISTENS && sockets.contains(*inode))
+        (*state == TCP_LISTEN && sockets.contains(*inode))
             .then(|| u16::from_str_radix(port, 16).ok())?
     };
     table.lines().filter_map(port).collect()
 }
 
 /// Returns a probe that the service passes now. `archives` are the names of its WAR files.
-pub(super) async fn readiness(
-    request: &Request,
+pub(super) async fn find_probe(
+    request: &AdoptOptions,
     port: u16,
     archives: &[String],
-) -> Result<ReadinessProbe, Failed> {
+) -> Result<ReadinessProbe, CommandError> {
     // Tomcat's own first page says nothing about an application.
     let application = archives.first().filter(|_| !archives.iter().any(|it| it == "ROOT"));
     let path =
@@ -311,27 +319,27 @@ pub(super) async fn readiness(
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
     let at = |path| ReadinessProbe::Http(format!("http://127.0.0.1:{port}{path}"));
     // Only root on this server sees the answers.
-    let secrets = Secrets::default();
-    let ask = async |what: &ReadinessProbe| {
-        let mut ready = Readiness::with_probe(what.clone());
+    let secrets = SecretRedactor::default();
+    let run_probe = async |candidate: &ReadinessProbe| {
+        let mut ready = Readiness::with_probe(candidate.clone());
         ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
         probe(&ready, Path::new("/"), None, &secrets).await.map_err(|failure| failure.to_string())
     };
     // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
-    if path.is_none() && ask(&at(UNKNOWN_PATH)).await.is_ok() {
+    if path.is_none() && run_probe(&at(UNKNOWN_PATH)).await.is_ok() {
         return Ok(at("/"));
     }
-    let mut seen = String::new();
+    let mut last_error = String::new();
     for path in paths {
         let ready = at(path);
-        match ask(&ready).await {
+        match run_probe(&ready).await {
             Ok(()) => return Ok(ready),
-            Err(error) => seen = error,
+            Err(error) => last_error = error,
         }
     }
     match path {
-        Some(path) => Err(Failed::refused(format!(
-            "the service is not ready at {path}: {seen}\nName a page that answers with --ready"
+        Some(path) => Err(CommandError::refused(format!(
+            "the service is not ready at {path}: {last_error}\nName a page that answers with --ready"
         ))),
         None => Ok(ReadinessProbe::Tcp(format!("127.0.0.1:{port}"))),
     }
@@ -342,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listening_sockets_of_the_service_have_its_port() {
+    fn ports_come_only_from_listening_sockets_of_the_service() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
              0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0 0 51 1 0 100 0\n\
              1: 0100007F:1F91 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0 0 52 1 0 100 0\n\

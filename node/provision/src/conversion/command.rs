@@ -19,18 +19,18 @@ pub(super) fn with_placeholder(text: &str, port: &str) -> String {
 }
 
 /// Returns the words for a value of `ExecStart`. baton fills in no variable, so a command with one gets a shell.
-pub(super) fn of(line: &str, port: &str) -> Result<Vec<String>, String> {
+pub(super) fn from_exec_start(line: &str, port: &str) -> Result<Vec<String>, String> {
     let line = line.trim_start_matches('-');
     let is_literal = line.starts_with(':');
     let is_special = line.starts_with(['@', '+', '!', '|'])
         || line.contains('\\')
         || line.replace("%%", "").contains('%')
         || line.contains(" #");
-    let words = shlex::split(&line.trim_start_matches(':').replace("%%", "%"))
-        .filter(|words| !is_special && !words.is_empty());
-    let mut words = words.ok_or("its ExecStart has a prefix, a backslash, a # or a specifier that baton cannot translate. Put the command into a script")?;
+    let args = shlex::split(&line.trim_start_matches(':').replace("%%", "%"))
+        .filter(|args| !is_special && !args.is_empty());
+    let mut args = args.ok_or("its ExecStart has a prefix, a backslash, a # or a specifier that baton cannot translate. Put the command into a script")?;
     // By its bare name, a program can come from `[runtime]` later.
-    if let Some(program) = words.first_mut()
+    if let Some(program) = args.first_mut()
         && let Some(name) = program.strip_prefix("/usr/bin/")
         && ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin"]
             .iter()
@@ -38,17 +38,18 @@ pub(super) fn of(line: &str, port: &str) -> Result<Vec<String>, String> {
     {
         *program = name.to_owned();
     }
-    if !is_literal && words.iter().any(|word| word.contains('$')) {
-        let script = Vec::from_iter(words.iter().map(|word| for_shell(word))).join(" ");
-        words = vec!["sh".to_owned(), "-fc".to_owned(), format!("exec {script}")];
+    if !is_literal && args.iter().any(|word| word.contains('$')) {
+        let script = Vec::from_iter(args.iter().map(|word| quote_for_shell(word))).join(" ");
+        args = vec!["sh".to_owned(), "-fc".to_owned(), format!("exec {script}")];
     }
-    Ok(words.iter().map(|word| with_placeholder(word, port)).collect())
+    Ok(args.iter().map(|word| with_placeholder(word, port)).collect())
 }
 
 /// systemd splits `$NAME` if that is a whole word, fills in `${NAME}` anywhere, and reads `$$` as one sign.
-fn for_shell(word: &str) -> String {
+fn quote_for_shell(word: &str) -> String {
     let is_name = |name: &str| {
-        !name.is_empty() && name.chars().all(|sign| sign.is_ascii_alphanumeric() || sign == '_')
+        !name.is_empty()
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
     };
     if word.strip_prefix('$').is_some_and(is_name) {
         return word.to_owned();
@@ -79,11 +80,13 @@ mod tests {
 
     #[test]
     fn only_the_port_itself_becomes_a_placeholder() {
-        let words =
-            of("/opt/gunicorn -b 0.0.0.0:8000 --limit 18000 --log /var/log/8000 'a b' 5%%", "8000")
-                .unwrap();
+        let args = from_exec_start(
+            "/opt/gunicorn -b 0.0.0.0:8000 --limit 18000 --log /var/log/8000 'a b' 5%%",
+            "8000",
+        )
+        .unwrap();
         assert_eq!(
-            words,
+            args,
             [
                 "/opt/gunicorn",
                 "-b",
@@ -99,14 +102,17 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_gives_the_program_the_words_that_systemd_gave_it() {
-        let words =
-            of("/usr/bin/printf [%%s] $MANY ${MANY} x${ONE}y $$ONE 'a $ONE' ''", "8000").unwrap();
-        let said = std::process::Command::new(&words[0])
-            .args(&words[1..])
+    fn shell_passes_the_same_arguments_as_systemd() {
+        let args = from_exec_start(
+            "/usr/bin/printf [%%s] $MANY ${MANY} x${ONE}y $$ONE 'a $ONE' ''",
+            "8000",
+        )
+        .unwrap();
+        let output = std::process::Command::new(&args[0])
+            .args(&args[1..])
             .envs([("MANY", "* b"), ("ONE", "1")])
             .output()
             .unwrap();
-        assert_eq!(String::from_utf8_lossy(&said.stdout), "[*][b][* b][x1y][$ONE][a $ONE][]");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "[*][b][* b][x1y][$ONE][a $ONE][]");
     }
 }

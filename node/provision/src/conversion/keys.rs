@@ -9,7 +9,7 @@ use super::command::with_placeholder;
 const SIGTERM: i32 = 15;
 
 /// Returns the text of the sections `[run]` and `[[worker]]`.
-pub(super) fn of(conversion: &Conversion) -> String {
+pub(super) fn render(conversion: &Conversion) -> String {
     let mut file = DocumentMut::new();
     file.insert("run", table(None, &conversion.service).into());
     let workers = conversion.workers.iter().map(|(name, unit)| table(Some(name.as_str()), unit));
@@ -29,7 +29,7 @@ fn table(name: Option<&str>, unit: &FormerUnit) -> Table {
 }
 
 /// Returns a project's file with these `keys`, and with `${port}` in its probe; `None` if it has such keys already, or is no TOML.
-pub fn added_to(text: &str, keys: &str, port: &str) -> Option<String> {
+pub fn add_to_file(text: &str, keys: &str, port: &str) -> Option<String> {
     let mut file: DocumentMut = text.parse().ok()?;
     if ["run", "worker", "container", "files"].iter().any(|key| file.contains_key(key)) {
         return None;

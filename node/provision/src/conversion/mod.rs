@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use baton_api::systemctl::systemctl;
 use baton_base::id::GroupName;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_files::file::replace;
 use baton_files::paths::{DEFAULT_CONFIG, current_link};
 use baton_host::config::{Config, GroupConfig, edit};
@@ -19,17 +19,17 @@ use baton_service::adopted::WORKERS_LINK;
 use baton_service::conversion::{Conversion, forget_start};
 use baton_service::removal::remove_units;
 use baton_service::systemd::drop_in;
-use baton_source::definition::spec_in_service;
+use baton_source::definition::current_spec;
 use serde::{Deserialize, Serialize};
 
-use crate::preparation::{Shown, config_in, config_text, turn};
+use crate::provisioning::{PlanSummary, config_text, lock, parse_config};
 
 /// Name of the drop-in file that keeps a former unit from taking the port again.
-const RETIRED: &str = "baton-converted.conf";
+const RETIRED_DROP_IN: &str = "baton-converted.conf";
 
 /// Units that are to run the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
+pub enum ConversionTarget {
     /// Units that baton writes.
     Written,
     /// Units of the person.
@@ -38,9 +38,9 @@ pub enum Target {
 
 /// Conversion of one server, in words.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct ConversionProposal {
     /// Changes; none if the server has its target.
-    pub shown: Shown,
+    pub shown: PlanSummary,
     /// Keys for `baton.toml`.
     pub keys: String,
     /// Port of the service.
@@ -48,7 +48,7 @@ pub struct Proposal {
 }
 
 /// Service of one group on this server.
-pub struct Subject {
+pub struct ServiceConverter {
     group: GroupName,
     config: Config,
     settings: GroupConfig,
@@ -56,13 +56,13 @@ pub struct Subject {
     notes: Vec<String>,
 }
 
-impl Subject {
+impl ServiceConverter {
     /// Looks at the service, and changes nothing.
     ///
     /// # Errors
     /// The service cannot get these units, for the returned reason.
-    pub async fn inspect(group: &GroupName, target: Target) -> Result<Self, String> {
-        let config = config_in(&config_text()?)?;
+    pub async fn inspect(group: &GroupName, target: ConversionTarget) -> Result<Self, String> {
+        let config = parse_config(&config_text()?)?;
         let settings = config
             .groups
             .get(group)
@@ -81,26 +81,26 @@ impl Subject {
                     earlier.units().any(|known| known.unit == unit.unit && known.was_enabled);
             }
         }
-        let mut subject = Self { group: group.clone(), config, settings, record, notes };
-        if target == Target::Adopted && subject.settings.second.is_some() {
+        let mut converter = Self { group: group.clone(), config, settings, record, notes };
+        if target == ConversionTarget::Adopted && converter.settings.second.is_some() {
             return Err(format!(
                 "your unit runs only once on a server. First: baton group set {group} --strategy rolling --second-port none"
             ));
         }
-        for former in subject.record.units().filter(|_| target == Target::Adopted) {
+        for former in converter.record.units().filter(|_| target == ConversionTarget::Adopted) {
             if unit::property(&former.unit, "LoadState")? != "loaded" {
                 return Err(format!("systemd no longer has {}. Put its file back", former.unit));
             }
         }
-        subject.check_release(target)?;
-        subject.next_config(target).and_then(|text| config_in(&text))?;
-        Ok(subject)
+        converter.check_release(target)?;
+        converter.next_config(target).and_then(|text| parse_config(&text))?;
+        Ok(converter)
     }
 
     /// Compares the release in service with the units. Its commands count only in those that baton writes.
-    fn check_release(&mut self, target: Target) -> Result<(), String> {
-        let Some(spec) = spec_in_service(&self.config.data_dir, &self.group) else { return Ok(()) };
-        if let Some(name) = spec.once.first().filter(|_| target == Target::Adopted) {
+    fn check_release(&mut self, target: ConversionTarget) -> Result<(), String> {
+        let Some(spec) = current_spec(&self.config.data_dir, &self.group) else { return Ok(()) };
+        if let Some(name) = spec.once.first().filter(|_| target == ConversionTarget::Adopted) {
             return Err(format!(
                 "your own units cannot run the worker {name} once for the group. First deploy a release without once"
             ));
@@ -124,7 +124,7 @@ impl Subject {
     }
 
     /// Returns what a person agrees to.
-    pub fn proposal(&self, target: Target) -> Proposal {
+    pub fn proposal(&self, target: ConversionTarget) -> ConversionProposal {
         let Self { group, record, .. } = self;
         let units = Vec::from_iter(record.units().map(|former| former.unit.as_str())).join(", ");
         // The value of a variable may be a secret.
@@ -135,7 +135,7 @@ impl Subject {
         let mut lines = Vec::from_iter(record.units().flat_map(|former| &former.lines).map(shown));
         lines.dedup();
         let (changes, notes) = match (target, self.settings.converted.is_some()) {
-            (Target::Written, false) => (
+            (ConversionTarget::Written, false) => (
                 vec![
                     format!("stop and disable {units}, whose files stay"),
                     format!(
@@ -151,7 +151,7 @@ impl Subject {
                 ],
                 self.notes.clone(),
             ),
-            (Target::Adopted, true) => (
+            (ConversionTarget::Adopted, true) => (
                 vec![format!(
                     "remove baton's units of {group}, and start {units} with the release in service"
                 )],
@@ -161,22 +161,22 @@ impl Subject {
             ),
             _ => Default::default(),
         };
-        Proposal {
-            shown: Shown { changes, notes, ..Shown::default() },
-            keys: keys::of(record),
+        ConversionProposal {
+            shown: PlanSummary { changes, notes, ..PlanSummary::default() },
+            keys: keys::render(record),
             port: port_of(&self.settings).to_owned(),
         }
     }
 
-    fn next_config(&self, target: Target) -> Result<String, String> {
+    fn next_config(&self, target: ConversionTarget) -> Result<String, String> {
         let (Self { group, record, .. }, mut text) = (self, config_text()?);
         let mut table = toml::Table::new();
         match target {
-            Target::Written => table.extend([
+            ConversionTarget::Written => table.extend([
                 ("user".to_owned(), record.user.as_str().into()),
                 ("converted".to_owned(), record_path(group).display().to_string().into()),
             ]),
-            Target::Adopted => table.extend([
+            ConversionTarget::Adopted => table.extend([
                 (
                     "units".to_owned(),
                     Vec::from_iter(record.units().map(|former| former.unit.as_str())).into(),
@@ -197,37 +197,38 @@ impl Subject {
     ///
     /// # Errors
     /// A file cannot be changed, or systemd refuses.
-    pub async fn switch(&self, target: Target) -> Result<(), String> {
-        let (Self { group, config, settings, record, .. }, _lock) = (self, turn::lock()?);
+    pub async fn switch(&self, target: ConversionTarget) -> Result<(), String> {
+        let (Self { group, config, settings, record, .. }, _lock) = (self, lock::acquire()?);
         let file = record_path(group);
         match target {
-            Target::Written => {
-                write(Access::Private, &file, &format!("{:#}\n", serde_json::json!(record)))?
+            ConversionTarget::Written => {
+                write(FileAccess::Private, &file, &format!("{:#}\n", serde_json::json!(record)))?
             }
-            Target::Adopted => remove_units(group).await?,
+            ConversionTarget::Adopted => remove_units(group).await?,
         }
         for former in record.units() {
-            let unit = settings.unit.named(&former.unit);
-            let retired = drop_in::path(&unit).with_file_name(RETIRED);
-            if target == Target::Written {
+            let unit = settings.unit.with_name(&former.unit);
+            let retired = drop_in::path(&unit).with_file_name(RETIRED_DROP_IN);
+            if target == ConversionTarget::Written {
                 systemctl(&["disable", "--now", "--", &unit.name])?;
                 write(
-                    Access::Public,
+                    FileAccess::Public,
                     &retired,
                     &format!(
                         "# Written by baton. `baton group convert {group} --back` removes it.\n[Unit]\nAssertPathExists=!{}\n",
                         file.display()
                     ),
                 )?;
-                drop_in::put(&unit, None).map_err(|error| format!("{}: {error}", unit.name))?;
+                drop_in::write_or_remove(&unit, None)
+                    .map_err(|error| format!("{}: {error}", unit.name))?;
             } else {
                 // A boot must not find the unit enabled without the files of the release.
-                let text = drop_in::text(
+                let text = drop_in::render(
                     &unit,
                     Some(&current_link(&config.data_dir, group)),
-                    baton_service::systemd::environment::Exports::Dropped,
+                    baton_service::systemd::environment::ExportHandling::Dropped,
                 );
-                drop_in::put(&unit, Some(&text))
+                drop_in::write_or_remove(&unit, Some(&text))
                     .map_err(|error| format!("{}: {error}", unit.name))?;
                 delete(&retired)?;
                 if former.was_enabled {
@@ -241,11 +242,11 @@ impl Subject {
         replace(Path::new(DEFAULT_CONFIG), &self.next_config(target)?)
             .map_err(|error| format!("{DEFAULT_CONFIG}: {error}"))?;
         match target {
-            Target::Written => delete(Path::new(&format!(
+            ConversionTarget::Written => delete(Path::new(&format!(
                 "{}{WORKERS_LINK}",
                 current_link(&config.data_dir, group).display()
             ))),
-            Target::Adopted => delete(&file),
+            ConversionTarget::Adopted => delete(&file),
         }
     }
 }
@@ -273,25 +274,25 @@ async fn read_units(
             settings.unit.name
         ));
     }
-    let (own, port, mut notes) = (settings.unit_names(), port_of(settings), Vec::new());
-    let mut readings = Vec::new();
+    let (unit_names, port, mut notes) = (settings.unit_names(), port_of(settings), Vec::new());
+    let mut parsed_units = Vec::new();
     for (unit, port) in Vec::from_iter(
         [(settings.unit.clone(), port)]
             .into_iter()
             .chain(settings.worker_units().map(|unit| (unit, ""))),
     ) {
-        let reading = unit::read(&unit, port, &own)
+        let parsed = unit::read(&unit, port, &unit_names)
             .await
-            .map_err(|why| format!("{} cannot be converted: {why}", unit.name))?;
+            .map_err(|reason| format!("{} cannot be converted: {reason}", unit.name))?;
         notes.extend(
-            reading
+            parsed
                 .lost
                 .iter()
                 .map(|line| format!("baton does not carry over {line} of {}", unit.name)),
         );
-        readings.push(reading);
+        parsed_units.push(parsed);
     }
-    let unit::Reading { former: service, user, .. } = readings.remove(0);
+    let unit::ParsedUnit { former: service, user, .. } = parsed_units.remove(0);
     if !service.command.iter().chain(service.env.values()).any(|text| text.contains("${port}")) {
         notes.push(format!("baton does not find the port {port} in the unit. Before you add a second port, let [run] give the service ${{port}}"));
     }
@@ -306,7 +307,7 @@ async fn read_units(
         service,
         workers: Default::default(),
     };
-    for unit::Reading { former, user, .. } in readings {
+    for unit::ParsedUnit { former, user, .. } in parsed_units {
         let (unit, prefix) = (former.unit.clone(), format!("{}-", settings.unit.stem()));
         if user != record.user {
             return Err(format!(
@@ -318,7 +319,7 @@ async fn read_units(
             .trim_end_matches(".service")
             .trim_start_matches(&prefix)
             .to_ascii_lowercase()
-            .replace(|sign: char| !sign.is_ascii_alphanumeric(), "-");
+            .replace(|character: char| !character.is_ascii_alphanumeric(), "-");
         let name = name.parse().ok().filter(|name| !record.workers.contains_key(name));
         record.workers.insert(
             name.ok_or_else(|| format!("{unit} gives no name for a worker. Rename the unit"))?,
@@ -328,9 +329,9 @@ async fn read_units(
     Ok((record, notes))
 }
 
-fn write(access: Access, file: &Path, text: &str) -> Result<(), String> {
-    Access::Public
-        .directory(file.with_file_name(""))
+fn write(access: FileAccess, file: &Path, text: &str) -> Result<(), String> {
+    FileAccess::Public
+        .ensure_directory(file.with_file_name(""))
         .map_err(|error| format!("{}: {error}", file.display()))?;
     write_atomically_with(access, file, text.as_bytes()).map_err(|error| error.to_string())
 }

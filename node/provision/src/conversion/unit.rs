@@ -6,14 +6,14 @@ use std::path::Path;
 use baton_base::collect::CollectTree as _;
 use baton_host::config::UnitConfig;
 use baton_service::conversion::FormerUnit;
-use baton_service::systemd::inherited::Setting;
+use baton_service::systemd::inherited::UnitDirective;
 use baton_service::systemd::{Systemd, drop_in};
 
 use super::command;
-use crate::preparation::change::output;
+use crate::provisioning::change::run_command;
 
 /// Keys whose purpose baton's own unit fulfils.
-const REPLACED: [&str; 19] = [
+const REPLACED_KEYS: [&str; 19] = [
     "Description",
     "Documentation",
     "WantedBy",
@@ -39,7 +39,7 @@ const REPLACED: [&str; 19] = [
 const STOP_SECONDS_MAX: u64 = 3600;
 
 /// Result of the reading.
-pub(super) struct Reading {
+pub(super) struct ParsedUnit {
     pub(super) former: FormerUnit,
     pub(super) user: String,
     /// Lines that baton cannot carry over.
@@ -47,24 +47,32 @@ pub(super) struct Reading {
 }
 
 pub(super) fn property(unit: &str, name: &str) -> Result<String, String> {
-    Ok(output(&["systemctl", "show", "--value", "--property", name, "--", unit])?.trim().to_owned())
+    Ok(run_command(&["systemctl", "show", "--value", "--property", name, "--", unit])?
+        .trim()
+        .to_owned())
 }
 
-/// Reads a unit. `port` is empty for a worker, and `own` has all units of the group.
-pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Result<Reading, String> {
-    let shown = |name: &str| property(&unit.name, name);
-    check(&unit.name, own)?;
+/// Reads a unit. `port` is empty for a worker, and `group_units` has all units of the group.
+pub(super) async fn read(
+    unit: &UnitConfig,
+    port: &str,
+    group_units: &[String],
+) -> Result<ParsedUnit, String> {
+    let read_property = |name: &str| property(&unit.name, name);
+    check_convertible(&unit.name, group_units)?;
     let mut settings = Vec::new();
-    for file in format!("{} {}", shown("FragmentPath")?, shown("DropInPaths")?).split_whitespace() {
+    for file in format!("{} {}", read_property("FragmentPath")?, read_property("DropInPaths")?)
+        .split_whitespace()
+    {
         let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
         if Path::new(file) != drop_in::path(unit) && !text.starts_with("# Written by baton") {
-            settings.extend(Setting::all(&text, &unit.name));
+            settings.extend(UnitDirective::parse_all(&text, &unit.name));
         }
     }
     let start =
         settings.iter().rfind(|line| line.key == "ExecStart").ok_or("it has no ExecStart")?;
-    let mut command = command::of(&start.value, port)?;
-    let directory = shown("WorkingDirectory")?;
+    let mut command = command::from_exec_start(&start.value, port)?;
+    let directory = read_property("WorkingDirectory")?;
     let directory = Path::new("/").join(directory.trim_start_matches(['!', '-']));
     if directory != unit.directory {
         command.splice(..0, ["env".to_owned(), "-C".to_owned(), directory.display().to_string()]);
@@ -73,14 +81,14 @@ pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Resul
         let is_usual = |name: &str| {
             name.starts_with("network")
                 || name == "syslog.target"
-                || own.iter().any(|unit| unit == name)
+                || group_units.iter().any(|unit| unit == name)
         };
         let is_ordinary = line.section == "Unit" && line.value.split_whitespace().all(is_usual);
-        !is_ordinary && !REPLACED.contains(&line.key.as_str())
+        !is_ordinary && !REPLACED_KEYS.contains(&line.key.as_str())
     });
     // baton's unit sets that limit itself.
-    let stays = |line: &Setting| {
-        (line.fits_others() && line.key != "LimitNOFILE")
+    let stays = |line: &UnitDirective| {
+        (line.is_inheritable() && line.key != "LimitNOFILE")
             || line.key.starts_with("RuntimeDirectory")
     };
     let texts = |is_kept: bool| {
@@ -99,18 +107,18 @@ pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Resul
         Systemd::default().stop_timeout(&unit.name).await.map_err(|error| error.to_string())?;
     let former = FormerUnit {
         unit: unit.name.clone(),
-        was_enabled: shown("UnitFileState")? == "enabled",
+        was_enabled: read_property("UnitFileState")? == "enabled",
         command,
         env: port_variables(&settings, port),
-        stop_signal: shown("KillSignal")?
+        stop_signal: read_property("KillSignal")?
             .parse()
             .map_err(|_| "systemd names no signal that stops it")?,
         stop_seconds: stop_timeout.as_secs().clamp(1, STOP_SECONDS_MAX),
         lines,
     };
-    Ok(Reading {
+    Ok(ParsedUnit {
         former,
-        user: Some(shown("User")?)
+        user: Some(read_property("User")?)
             .filter(|user| !user.is_empty())
             .unwrap_or_else(|| "root".to_owned()),
         lost: texts(false),
@@ -118,22 +126,25 @@ pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Resul
 }
 
 /// Refuses a unit whose service could not run in one of baton.
-fn check(unit: &str, own: &[String]) -> Result<(), String> {
-    let shown = |name: &str| property(unit, name);
-    if !["simple", "exec", "notify", "notify-reload", "idle"].contains(&shown("Type")?.as_str()) {
+fn check_convertible(unit: &str, group_units: &[String]) -> Result<(), String> {
+    let read_property = |name: &str| property(unit, name);
+    if !["simple", "exec", "notify", "notify-reload", "idle"]
+        .contains(&read_property("Type")?.as_str())
+    {
         return Err(
             "its program does not stay in the foreground. Change that, and its Type".to_owned()
         );
     }
-    if shown("DynamicUser")? == "yes" {
+    if read_property("DynamicUser")? == "yes" {
         return Err(
             "with DynamicUser, its user and its data belong to this unit alone. Give it a User"
                 .to_owned(),
         );
     }
     for relation in ["TriggeredBy", "RequiredBy", "BoundBy", "ConsistsOf"] {
-        if let Some(other) =
-            shown(relation)?.split_whitespace().find(|name| own.iter().all(|unit| unit != name))
+        if let Some(other) = read_property(relation)?
+            .split_whitespace()
+            .find(|name| group_units.iter().all(|unit| unit != name))
         {
             return Err(format!("{other} depends on it ({relation}). End that first"));
         }
@@ -142,7 +153,7 @@ fn check(unit: &str, own: &[String]) -> Result<(), String> {
 }
 
 /// Returns the variables whose value is the port, or an address of this server with it. Each slot needs its own.
-fn port_variables(settings: &[Setting], port: &str) -> BTreeMap<String, String> {
+fn port_variables(settings: &[UnitDirective], port: &str) -> BTreeMap<String, String> {
     let values = |key: &'static str| {
         settings.iter().filter(move |line| line.key == key).map(|line| &line.value)
     };

@@ -6,8 +6,8 @@ use std::path::Path;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
-use super::OwnFiles;
-use super::files::Difference;
+use super::AdoptionRecord;
+use super::files::FileDifference;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_files::paths::current_link;
 use baton_host::config::Config;
@@ -15,8 +15,8 @@ use baton_host::config::Config;
 /// Names the changed files of a group on this server, if there are any, and what becomes of them.
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
     let (_, unit) = config.adopted().find(|(name, _)| *name == group)?;
-    let changed = OwnFiles::changed(&config.run_dir.join(group.as_str()), unit).ok()?;
-    let files = in_words(&changed.into_iter().map(Difference::Changed).collect_set());
+    let changed = AdoptionRecord::changed_files(&config.run_dir.join(group.as_str()), unit).ok()?;
+    let files = format_differences(&changed.into_iter().map(FileDifference::Changed).collect_set());
     let directory = unit.directory.display();
     (!files.is_empty()).then(|| {
         format!("files in {directory} have changed since the adoption. {consequence}:\n{files}")
@@ -24,7 +24,7 @@ pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option
 }
 
 /// Returns the configuration of this machine, if it is that of the node with this data directory.
-pub fn config_here(data_dir: &Path) -> Option<Config> {
+pub fn local_config(data_dir: &Path) -> Option<Config> {
     let config =
         Config::load(Some(Path::new(DEFAULT_CONFIG)), |key| std::env::var(key).ok(), |_| None);
     config.ok().filter(|it| it.data_dir == data_dir)
@@ -36,8 +36,8 @@ fn is_deployed(config: &Config, group: &GroupName) -> bool {
 }
 
 /// Returns why the first deployment after an adoption must not begin: its rollback would bring back older files than those in use.
-pub fn obstacle(data_dir: &Path, group: &GroupName, source: &str) -> Option<String> {
-    let config = config_here(data_dir).filter(|config| !is_deployed(config, group))?;
+pub fn first_deploy_blocker(data_dir: &Path, group: &GroupName, source: &str) -> Option<String> {
+    let config = local_config(data_dir).filter(|config| !is_deployed(config, group))?;
     let directory = &config.groups.get(group)?.unit.directory;
     if Path::new(source).canonicalize().is_ok_and(|source| source == *directory) {
         return None;
@@ -50,12 +50,12 @@ pub fn obstacle(data_dir: &Path, group: &GroupName, source: &str) -> Option<Stri
 }
 
 /// Returns warnings of changed files on this server that a release hides from its service, in one group or in all.
-pub fn describe_hidden(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
-    let Some(config) = config_here(data_dir) else { return Vec::new() };
+pub fn hidden_change_warnings(data_dir: &Path, only: Option<&GroupName>) -> Vec<String> {
+    let Some(config) = local_config(data_dir) else { return Vec::new() };
     let groups = config
         .groups
         .keys()
-        .filter(|it| only.is_none_or(|only| only == *it) && is_deployed(&config, it));
+        .filter(|group| only.is_none_or(|only| only == *group) && is_deployed(&config, group));
     let consequence =
         "They stay there, but the service sees only its release, which baton deploy changes";
     groups
@@ -65,18 +65,18 @@ pub fn describe_hidden(data_dir: &Path, only: Option<&GroupName>) -> Vec<String>
 }
 
 /// Differences that are named. Further ones are counted.
-const NAMED_MAX: usize = 10;
+const LISTED_MAX: usize = 10;
 
 /// Lists differences between files, one in each line.
-pub fn in_words(differences: &BTreeSet<Difference>) -> String {
-    let line = |difference: &Difference| match difference {
-        Difference::Changed(path) => format!("  differs      {}", path.display()),
-        Difference::Added(path) => format!("  only here    {}", path.display()),
-        Difference::Missing(path) => format!("  missing here {}", path.display()),
+pub fn format_differences(differences: &BTreeSet<FileDifference>) -> String {
+    let line = |difference: &FileDifference| match difference {
+        FileDifference::Changed(path) => format!("  differs      {}", path.display()),
+        FileDifference::Added(path) => format!("  only here    {}", path.display()),
+        FileDifference::Missing(path) => format!("  missing here {}", path.display()),
     };
-    let mut lines: Vec<_> = differences.iter().take(NAMED_MAX).map(line).collect();
-    if differences.len() > NAMED_MAX {
-        lines.push(format!("  and {} more", differences.len() - NAMED_MAX));
+    let mut lines: Vec<_> = differences.iter().take(LISTED_MAX).map(line).collect();
+    if differences.len() > LISTED_MAX {
+        lines.push(format!("  and {} more", differences.len() - LISTED_MAX));
     }
     lines.join("\n")
 }

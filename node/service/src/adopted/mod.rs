@@ -1,6 +1,6 @@
 //! Adoption of a service that a systemd unit runs already, and its end.
 //!
-//! * [`OwnFiles`]: the release that the service's own directory holds
+//! * [`AdoptionRecord`]: the release that the service's own directory holds
 //! * [`files`]: comparison of that directory with a release, and its renewal
 
 pub mod changes;
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use baton_base::id::ReleaseId;
 
-use crate::directory::{Directory, persist};
-use baton_files::access::Access;
+use crate::directory::{GroupDirectory, persist};
+use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
@@ -20,27 +20,27 @@ use baton_host::store::write_atomically;
 pub const WORKERS_LINK: &str = "+workers";
 
 /// File in the directory of a group's state on a node.
-const FILE: &str = "own-files";
+const RECORD_FILE: &str = "own-files";
 
 /// Word that follows the release in the file if baton is to leave the service.
-const LEAVES: &str = "leaves";
+const UNADOPTING_MARKER: &str = "leaves";
 
 /// Release that the service's own directory holds. Processes that see no other files run this release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnFiles {
+pub struct AdoptionRecord {
     /// Release with the same files.
     pub release: ReleaseId,
     /// Whether the service is to run from its own files after its next start, because baton leaves it.
-    pub leaves: bool,
+    pub is_unadopting: bool,
 }
 
-impl OwnFiles {
+impl AdoptionRecord {
     /// Reads the record in the state directory of a group; `None` if the service was not adopted.
     pub fn load(dir: &Path) -> Option<Self> {
-        let text = std::fs::read_to_string(dir.join(FILE)).ok()?;
-        let mut words = text.split_whitespace();
-        let release = words.next()?.parse().ok()?;
-        Some(Self { release, leaves: words.next() == Some(LEAVES) })
+        let text = std::fs::read_to_string(dir.join(RECORD_FILE)).ok()?;
+        let mut fields = text.split_whitespace();
+        let release = fields.next()?.parse().ok()?;
+        Some(Self { release, is_unadopting: fields.next() == Some(UNADOPTING_MARKER) })
     }
 
     /// Writes the record, durably.
@@ -48,10 +48,10 @@ impl OwnFiles {
     /// # Errors
     /// The disk fails.
     pub fn store(self, dir: &Path) -> io::Result<()> {
-        Access::Private.directory(dir)?;
-        let leaves = if self.leaves { LEAVES } else { "" };
+        FileAccess::Private.ensure_directory(dir)?;
+        let leaves = if self.is_unadopting { UNADOPTING_MARKER } else { "" };
         let text = format!("{} {leaves}\n", self.release);
-        write_atomically(&dir.join(FILE), text.as_bytes()).map_err(io::Error::other)
+        write_atomically(&dir.join(RECORD_FILE), text.as_bytes()).map_err(io::Error::other)
     }
 
     /// Returns the files that somebody has changed in the service's own directory since the record was written. The
@@ -59,11 +59,11 @@ impl OwnFiles {
     ///
     /// # Errors
     /// There is no record, or the directory cannot be read.
-    pub fn changed(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
-        let since = dir.join(FILE).metadata()?.modified()?;
-        let directory = Directory::new(&unit.directory, &unit.persist);
+    pub fn changed_files(dir: &Path, unit: &UnitConfig) -> io::Result<Vec<PathBuf>> {
+        let since = dir.join(RECORD_FILE).metadata()?.modified()?;
+        let directory = GroupDirectory::new(&unit.directory, &unit.persist);
         let mut written = files::written_after(&unit.directory, &persist::paths(unit), since)?;
-        written.retain(|path| !directory.leads_to_view(&unit.directory.join(path)));
+        written.retain(|path| !directory.is_view_link(&unit.directory.join(path)));
         Ok(written)
     }
 
@@ -72,7 +72,7 @@ impl OwnFiles {
     /// # Errors
     /// The disk fails.
     pub fn remove(dir: &Path) -> io::Result<()> {
-        match std::fs::remove_file(dir.join(FILE)) {
+        match std::fs::remove_file(dir.join(RECORD_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -84,15 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
+    fn record_round_trips() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(OwnFiles::load(dir.path()), None);
+        assert_eq!(AdoptionRecord::load(dir.path()), None);
         for leaves in [false, true] {
-            let own = OwnFiles { release: ReleaseId([7; 32]), leaves };
-            own.store(dir.path()).unwrap();
-            assert_eq!(OwnFiles::load(dir.path()), Some(own));
+            let record = AdoptionRecord { release: ReleaseId([7; 32]), is_unadopting: leaves };
+            record.store(dir.path()).unwrap();
+            assert_eq!(AdoptionRecord::load(dir.path()), Some(record));
         }
-        OwnFiles::remove(dir.path()).unwrap();
-        assert_eq!(OwnFiles::load(dir.path()), None);
+        AdoptionRecord::remove(dir.path()).unwrap();
+        assert_eq!(AdoptionRecord::load(dir.path()), None);
     }
 }

@@ -6,30 +6,30 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_host::config::ContainerConfig;
 
 /// Time limit for the answer of the engine.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks the engine for the gateways.
 pub(crate) async fn gateways(config: &ContainerConfig) -> Result<Vec<IpAddr>, String> {
     let engine = config.engine;
     let network = match (config.network.as_deref(), engine) {
-        (None | Some("bridge" | "default"), Engine::Docker) => "bridge",
-        (None | Some("bridge" | "default"), Engine::Podman) => "podman",
-        (Some(own), _) => own,
+        (None | Some("bridge" | "default"), ContainerEngine::Docker) => "bridge",
+        (None | Some("bridge" | "default"), ContainerEngine::Podman) => "podman",
+        (Some(custom), _) => custom,
     };
-    let answer = timeout(ANSWER_TIMEOUT, engine.ask(&["network", "inspect", network])).await;
-    let answer = answer.map_err(|_| format!("{engine} does not answer"))??;
-    Ok(find(
-        &serde_json::from_str(&answer)
+    let response = timeout(ENGINE_TIMEOUT, engine.query(&["network", "inspect", network])).await;
+    let response = response.map_err(|_| format!("{engine} does not answer"))??;
+    Ok(find_gateways(
+        &serde_json::from_str(&response)
             .map_err(|error| format!("{engine} network inspect: {error}"))?,
     ))
 }
 
 /// Returns the gateway of each subnet. The engines, and the versions of podman, nest these in different ways.
-fn find(value: &Value) -> Vec<IpAddr> {
+fn find_gateways(value: &Value) -> Vec<IpAddr> {
     let text = |names: [&str; 2]| names.iter().find_map(|name| value.get(name)?.as_str());
     match (value, text(["subnet", "Subnet"])) {
         (_, Some(subnet)) => {
@@ -48,8 +48,8 @@ fn find(value: &Value) -> Vec<IpAddr> {
                     .or_else(first),
             )
         }
-        (Value::Array(items), _) => items.iter().flat_map(find).collect(),
-        (Value::Object(fields), _) => fields.values().flat_map(find).collect(),
+        (Value::Array(items), _) => items.iter().flat_map(find_gateways).collect(),
+        (Value::Object(fields), _) => fields.values().flat_map(find_gateways).collect(),
         _ => Vec::new(),
     }
 }
@@ -61,14 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_engine_names_its_gateway_in_its_own_way() {
+    fn gateway_is_found_in_each_engines_output() {
         let range = json!({"subnet": "10.88.0.0/16", "gateway": "10.88.0.9"});
-        for (answer, gateway) in [
+        for (response, gateway) in [
             (json!([{"IPAM": {"Config": [{"Subnet": "172.17.0.0/16"}]}}]), [172, 17, 0, 1]),
             (json!([{"subnets": [range]}]), [10, 88, 0, 9]),
             (json!([{"plugins": [{"ipam": {"ranges": [[range]]}}]}]), [10, 88, 0, 9]),
         ] {
-            assert_eq!(find(&answer), [IpAddr::from(gateway)]);
+            assert_eq!(find_gateways(&response), [IpAddr::from(gateway)]);
         }
     }
 }

@@ -7,15 +7,15 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use baton_base::collect::CollectTree as _;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 
 /// Container that runs, or has run last under its name.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Present {
+pub(super) struct ContainerInfo {
     pub(super) id: String,
     pub(super) created: String,
-    pub(super) state: State,
+    pub(super) state: ContainerState,
     mounts: Option<Vec<Mount>>,
     #[serde(default)]
     config: Value,
@@ -25,7 +25,7 @@ pub(super) struct Present {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct State {
+pub(super) struct ContainerState {
     /// First process, or 0 if the container does not run.
     pub(super) pid: u32,
 }
@@ -48,30 +48,33 @@ pub(super) enum Change {
 }
 
 /// Returns the names of all containers.
-pub(super) async fn names(engine: Engine) -> Result<Vec<String>, String> {
-    let all = engine.ask(&["ps", "--all", "--format={{.Names}}"]).await?;
+pub(super) async fn container_names(engine: ContainerEngine) -> Result<Vec<String>, String> {
+    let all = engine.query(&["ps", "--all", "--format={{.Names}}"]).await?;
     Ok(all.split(['\n', ',']).map(str::to_owned).collect())
 }
 
-/// Returns those of the `wanted` containers that exist.
-pub(super) async fn inspect(engine: Engine, wanted: &[String]) -> Result<Vec<Present>, String> {
+/// Returns those of the `requested` containers that exist.
+pub(super) async fn inspect(
+    engine: ContainerEngine,
+    requested: &[String],
+) -> Result<Vec<ContainerInfo>, String> {
     // The answer to a name that is missing looks like any other failure.
-    let (all, mut present) = (names(engine).await?, Vec::new());
-    for name in wanted.iter().filter(|name| all.contains(name)) {
-        match Present::named(engine, name).await {
+    let (all, mut present) = (container_names(engine).await?, Vec::new());
+    for name in requested.iter().filter(|name| all.contains(name)) {
+        match ContainerInfo::inspect(engine, name).await {
             Ok(container) => present.push(container),
             // Its unit removes a container that has crashed, and starts the next one, at any moment.
-            Err(_) if !names(engine).await?.contains(name) => {}
-            Err(_) => present.push(Present::named(engine, name).await?),
+            Err(_) if !container_names(engine).await?.contains(name) => {}
+            Err(_) => present.push(ContainerInfo::inspect(engine, name).await?),
         }
     }
     Ok(present)
 }
 
-impl Present {
-    pub(super) async fn named(engine: Engine, name: &str) -> Result<Self, String> {
-        let answer = engine.ask(&["container", "inspect", name]).await?;
-        let [present] = serde_json::from_str::<[Self; 1]>(&answer)
+impl ContainerInfo {
+    pub(super) async fn inspect(engine: ContainerEngine, name: &str) -> Result<Self, String> {
+        let output = engine.query(&["container", "inspect", name]).await?;
+        let [present] = serde_json::from_str::<[Self; 1]>(&output)
             .map_err(|error| format!("{engine} inspect: {error}"))?;
         Ok(present)
     }
@@ -81,7 +84,7 @@ impl Present {
     }
 
     /// Returns the innermost mount that holds a path.
-    pub(super) fn mount_around(&self, path: &Path) -> Option<&Mount> {
+    pub(super) fn mount_containing(&self, path: &Path) -> Option<&Mount> {
         self.mounts()
             .filter(|mount| path.starts_with(&mount.destination))
             .max_by_key(|mount| mount.destination.iter().count())
@@ -100,9 +103,9 @@ impl Present {
     /// Returns the paths that the container has written outside its mounts, with their parents.
     pub(super) async fn changes(
         &self,
-        engine: Engine,
+        engine: ContainerEngine,
     ) -> Result<BTreeMap<PathBuf, Change>, String> {
-        let listed = engine.ask(&["diff", &self.id]).await?;
+        let listed = engine.query(&["diff", &self.id]).await?;
         let changes = listed.lines().filter_map(|line| match line.split_once(' ')? {
             ("A", path) => Some((path.into(), Change::Added)),
             ("C", path) => Some((path.into(), Change::Modified)),

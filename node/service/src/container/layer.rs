@@ -9,10 +9,10 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::FileType;
 
-use super::inspection::Present;
+use super::inspection::ContainerInfo;
 use baton_base::collect::CollectTree as _;
-use baton_files::engine::Engine;
-use baton_host::anchor::Anchor;
+use baton_files::engine::ContainerEngine;
+use baton_host::dir_handle::DirHandle;
 
 /// Beginning of each SQLite database, whatever its name.
 pub(super) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
@@ -21,20 +21,25 @@ pub(super) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 const ENTRIES_MAX: usize = 500_000;
 
 /// Open layer. It stays readable after its container has stopped.
-pub(super) struct Layer {
-    root: Anchor,
+pub(super) struct WritableLayer {
+    root: DirHandle,
     /// Paths that the container has written; `None` if `root` has no others.
     written: Option<BTreeSet<PathBuf>>,
 }
 
-impl Layer {
+impl WritableLayer {
     /// Opens the layer of a container. Returns `None` if the container has stopped, and only its engine can read the layer.
-    pub(super) async fn of(engine: Engine, container: &Present) -> Result<Option<Self>, String> {
-        if let Some(root) = container.upper_directory().and_then(|upper| Anchor::open(upper).ok()) {
+    pub(super) async fn for_container(
+        engine: ContainerEngine,
+        container: &ContainerInfo,
+    ) -> Result<Option<Self>, String> {
+        if let Some(root) =
+            container.upper_directory().and_then(|upper| DirHandle::open(upper).ok())
+        {
             return Ok(Some(Self { root, written: None }));
         }
-        let Some(root) = root_of(container) else { return Ok(None) };
-        Ok(Some(Self { root, written: Some(written(engine, container).await?) }))
+        let Some(root) = open_root(container) else { return Ok(None) };
+        Ok(Some(Self { root, written: Some(written_paths(engine, container).await?) }))
     }
 
     /// Returns the paths of the SQLite databases, as the container sees them. Blocks.
@@ -43,14 +48,14 @@ impl Layer {
             Some(written) => written.iter().cloned().collect(),
             None => files_below(&self.root, Path::new("/"))?,
         };
-        paths.retain(|path| self.open(path).is_ok_and(|mut file| has_header(&mut file)));
+        paths.retain(|path| self.open(path).is_ok_and(|mut file| has_sqlite_header(&mut file)));
         Ok(paths)
     }
 
     /// Opens a plain file.
     pub(super) fn open(&self, path: &Path) -> io::Result<File> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
-        let parent = self.root.below(&relative(parent))?;
+        let parent = self.root.open_subdir(&relative(parent))?;
         // To open a device may have an effect.
         if FileType::from_raw_mode(parent.stat(name)?.st_mode) != FileType::RegularFile {
             return Err(io::ErrorKind::NotFound.into());
@@ -61,21 +66,21 @@ impl Layer {
 }
 
 /// Opens the root directory of a container that runs.
-pub(super) fn root_of(container: &Present) -> Option<Anchor> {
-    Anchor::open(Path::new(&format!("/proc/{}/root/.", container.state.pid))).ok()
+pub(super) fn open_root(container: &ContainerInfo) -> Option<DirHandle> {
+    DirHandle::open(Path::new(&format!("/proc/{}/root/.", container.state.pid))).ok()
 }
 
 /// Returns the paths that a container has written. The engine also lists the places at which it has mounted something.
-pub(super) async fn written(
-    engine: Engine,
-    container: &Present,
+pub(super) async fn written_paths(
+    engine: ContainerEngine,
+    container: &ContainerInfo,
 ) -> Result<BTreeSet<PathBuf>, String> {
     let changed = container.changes(engine).await?.into_keys();
-    Ok(changed.filter(|path| container.mount_around(path).is_none()).collect_set())
+    Ok(changed.filter(|path| container.mount_containing(path).is_none()).collect_set())
 }
 
 /// Reads the beginning of a file, and returns whether it is that of a database.
-pub(super) fn has_header(file: &mut impl Read) -> bool {
+pub(super) fn has_sqlite_header(file: &mut impl Read) -> bool {
     let mut header = [0; SQLITE_HEADER.len()];
     file.read_exact(&mut header).is_ok() && header == *SQLITE_HEADER
 }
@@ -86,16 +91,16 @@ pub(super) fn relative(path: &Path) -> PathBuf {
 }
 
 /// Returns all entries below `top` that are no directories. Blocks.
-pub(super) fn files_below(root: &Anchor, top: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut files, mut directories, mut seen) = (Vec::new(), vec![top.to_owned()], 0);
+pub(super) fn files_below(root: &DirHandle, top: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut files, mut directories, mut count) = (Vec::new(), vec![top.to_owned()], 0);
     while let Some(directory) = directories.pop() {
-        let opened = match root.below(&relative(&directory)) {
+        let opened = match root.open_subdir(&relative(&directory)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // the container has just deleted it
             opened => opened?,
         };
         for entry in opened.entries()? {
-            seen += 1;
-            if seen > ENTRIES_MAX {
+            count += 1;
+            if count > ENTRIES_MAX {
                 return Err(io::Error::other(format!(
                     "the container has written over {ENTRIES_MAX} files"
                 )));
@@ -127,7 +132,7 @@ mod tests {
         let listed = ["/app", "/app/orders", "/app/thumbs.db", "/out/server.db", "/link.db"]
             .map(PathBuf::from);
         for written in [None, Some(listed.into())] {
-            let layer = Layer { root: Anchor::open(upper.path()).unwrap(), written };
+            let layer = WritableLayer { root: DirHandle::open(upper.path()).unwrap(), written };
             assert_eq!(layer.databases().unwrap(), [Path::new("/app/orders")]);
         }
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use baton_files::saved;
+use baton_files::text_file;
 
 /// Docker's default driver, and the options that keep its file small.
 const DRIVER: &str = "json-file";
@@ -21,22 +21,23 @@ pub(super) fn options(arguments: &[String]) -> Vec<String> {
         .and_then(|id| id.trim().parse::<u32>().ok());
     let command =
         process.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/cmdline")).ok());
-    let words = Vec::from_iter(command.unwrap_or_default().split('\0').map(str::to_owned));
-    let config = saved::read(
-        Path::new(values(&words, "--config-file").last().unwrap_or(&CONFIG)),
+    let args = Vec::from_iter(command.unwrap_or_default().split('\0').map(str::to_owned));
+    let config = text_file::read(
+        Path::new(option_values(&args, "--config-file").last().unwrap_or(&CONFIG)),
         CONFIG_BYTES_MAX,
     );
-    missing(
-        &[&words, arguments].concat(),
+    missing_options(
+        &[&args, arguments].concat(),
         &serde_json::from_str(&config.unwrap_or_default()).unwrap_or_default(),
     )
 }
 
-fn missing(words: &[String], config: &Value) -> Vec<String> {
-    let driver = values(words, "--log-driver").last().copied().or(config["log-driver"].as_str());
+fn missing_options(args: &[String], config: &Value) -> Vec<String> {
+    let driver =
+        option_values(args, "--log-driver").last().copied().or(config["log-driver"].as_str());
     let is_set = |name: &str| {
         config["log-opts"].get(name).is_some()
-            || values(words, "--log-opt").iter().any(|option| option.starts_with(name))
+            || option_values(args, "--log-opt").iter().any(|option| option.starts_with(name))
     };
     if driver.is_some_and(|driver| driver != DRIVER) || is_set("max-size") {
         return Vec::new();
@@ -50,12 +51,12 @@ fn missing(words: &[String], config: &Value) -> Vec<String> {
 }
 
 /// Returns the values of an option, in both of its spellings.
-fn values<'a>(words: &'a [String], option: &str) -> Vec<&'a str> {
-    let value = |(at, word): (usize, &'a String)| match word.strip_prefix(option)? {
-        "" => words.get(at + 1).map(String::as_str),
+fn option_values<'a>(args: &'a [String], option: &str) -> Vec<&'a str> {
+    let value = |(at, arg): (usize, &'a String)| match arg.strip_prefix(option)? {
+        "" => args.get(at + 1).map(String::as_str),
         rest => rest.strip_prefix('='),
     };
-    words.iter().enumerate().filter_map(value).collect()
+    args.iter().enumerate().filter_map(value).collect()
 }
 
 #[cfg(test)]
@@ -65,9 +66,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_driver_or_a_size_of_the_server_wins() {
-        let added = |words: &str, config| {
-            missing(&Vec::from_iter(words.split(' ').map(String::from)), &config).join(" ")
+    fn configured_driver_or_size_takes_precedence() {
+        let added = |args: &str, config| {
+            missing_options(&Vec::from_iter(args.split(' ').map(String::from)), &config).join(" ")
         };
         assert_eq!(
             added("dockerd", Value::Null),

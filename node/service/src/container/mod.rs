@@ -9,15 +9,15 @@
 
 mod engines;
 pub(crate) mod gateway;
-mod handover;
 mod inspection;
 mod layer;
 mod log_limit;
 mod options;
 pub mod rescue;
 pub mod stray;
+mod volume_migration;
 pub mod volumes;
 
-pub use engines::Engines;
-pub(crate) use handover::User;
+pub use engines::ContainerEngines;
 pub use options::{Container, release_of_client};
+pub(crate) use volume_migration::VolumeUser;

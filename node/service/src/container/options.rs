@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::log_limit;
 use super::volumes::Volumes;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_files::image::ImageName;
 use baton_host::config::ContainerConfig;
 
@@ -18,7 +18,7 @@ use baton_host::config::ContainerConfig;
 const RELEASE_LABEL: &str = "--label=baton.release=";
 
 /// Time limit for finding the process of a container, which holds up the supervision of the service.
-const FOUND_WITHIN: Duration = Duration::from_secs(2);
+const PID_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Container of one process of a release.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct Container {
 impl Container {
     /// Returns a container for a worker or a task. It has everything but the addresses of the service, and its labels:
     /// some proxies find services by them.
-    pub(crate) fn beside(&self, name: String) -> Self {
+    pub(crate) fn auxiliary(&self, name: String) -> Self {
         let config = ContainerConfig {
             ports: Vec::new(),
             ip: None,
@@ -66,50 +66,50 @@ impl Container {
     }
 
     /// Returns the container without the volumes at these paths.
-    pub(crate) fn without(&self, paths: &[PathBuf]) -> Self {
+    pub(crate) fn without_volumes(&self, paths: &[PathBuf]) -> Self {
         let mut container = self.clone();
         container.volumes.kept.retain(|it| !paths.contains(&it.path));
         container
     }
 
     /// Returns the client with its options, up to the image. The settings of the server come last, and so they win.
-    pub(crate) fn options(&self, run: &ProcessSpec) -> Vec<String> {
+    pub(crate) fn run_command(&self, run: &ProcessSpec) -> Vec<String> {
         let Self { name, image, client, spec, config, volumes } = self;
-        let mut words =
+        let mut args =
             vec![client.display().to_string(), "run".to_owned(), "--pull=never".to_owned()];
-        words.extend([format!("{RELEASE_LABEL}{}", image.release), format!("--name={name}")]);
-        words.push(format!("--stop-timeout={}", run.stop_timeout.as_millis().div_ceil(1000)));
-        words.extend(run.stop_signal.map(|signal| format!("--stop-signal={signal}")));
-        let of_release = [
+        args.extend([format!("{RELEASE_LABEL}{}", image.release), format!("--name={name}")]);
+        args.push(format!("--stop-timeout={}", run.stop_timeout.as_millis().div_ceil(1000)));
+        args.extend(run.stop_signal.map(|signal| format!("--stop-signal={signal}")));
+        let release_options = [
             ("entrypoint", &spec.entrypoint),
             ("user", &spec.user),
             ("memory", &spec.memory),
             ("cpus", &spec.cpus),
         ];
-        words.extend(
-            of_release
+        args.extend(
+            release_options
                 .iter()
                 .filter_map(|(option, value)| Some(format!("--{option}={}", value.as_ref()?))),
         );
-        words.extend(volumes.options());
-        if config.engine == Engine::Docker {
-            words.extend(log_limit::options(
+        args.extend(volumes.options());
+        if config.engine == ContainerEngine::Docker {
+            args.extend(log_limit::options(
                 &[spec.arguments.as_slice(), &config.arguments].concat(),
             ));
         }
-        words.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
+        args.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
     }
 
     /// Returns a command that runs `command` in this container.
-    pub(crate) fn exec(&self, command: &[String]) -> Vec<String> {
+    pub(crate) fn exec_command(&self, command: &[String]) -> Vec<String> {
         [&[self.client.display().to_string(), "exec".to_owned(), self.name.clone()], command]
             .concat()
     }
 
     /// Returns the id of the first process in the container. It is no child of the client.
-    pub(crate) async fn process(&self) -> Option<u32> {
-        let question = ["container", "inspect", "--format={{.State.Pid}}", &self.name];
-        timeout(FOUND_WITHIN, self.config.engine.ask(&question)).await.ok()?.ok()?.parse().ok()
+    pub(crate) async fn pid(&self) -> Option<u32> {
+        let args = ["container", "inspect", "--format={{.State.Pid}}", &self.name];
+        timeout(PID_LOOKUP_TIMEOUT, self.config.engine.query(&args)).await.ok()?.ok()?.parse().ok()
     }
 }
 
@@ -118,11 +118,11 @@ impl Container {
 /// # Errors
 /// The process has ended.
 pub fn release_of_client(process: u32) -> std::io::Result<Option<ReleaseId>> {
-    let words = std::fs::read(format!("/proc/{process}/cmdline"))?;
-    if words.is_empty() {
+    let args = std::fs::read(format!("/proc/{process}/cmdline"))?;
+    if args.is_empty() {
         return Err(std::io::ErrorKind::NotFound.into());
     }
-    Ok(String::from_utf8_lossy(&words)
+    Ok(String::from_utf8_lossy(&args)
         .split('\0')
-        .find_map(|word| word.strip_prefix(RELEASE_LABEL)?.parse().ok()))
+        .find_map(|arg| arg.strip_prefix(RELEASE_LABEL)?.parse().ok()))
 }

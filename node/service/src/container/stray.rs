@@ -7,12 +7,12 @@ use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
 use baton_rollout::slot::Slot;
 use serde::{Deserialize, Serialize};
 
-use super::inspection::{Change, Present, inspect, names};
-use super::layer::{Layer, files_below, root_of};
-use super::rescue::UNSAVED;
+use super::inspection::{Change, ContainerInfo, container_names, inspect};
+use super::layer::{WritableLayer, files_below, open_root};
+use super::rescue::UNSAVED_SUFFIX;
 use super::volumes;
 use crate::supervisor::blocking;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_host::config::GroupConfig;
 
 /// Databases of one container that are reported.
@@ -33,7 +33,7 @@ pub struct StrayDatabase {
 
 impl StrayDatabase {
     /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts one.
-    pub fn persist(&self, kind: Option<GroupKind>) -> Option<&str> {
+    pub fn persist_argument(&self, kind: Option<GroupKind>) -> Option<&str> {
         self.directory.as_deref().filter(|directory| {
             let layout = ServiceLayout {
                 persist: [(*directory).to_owned()].into(),
@@ -49,40 +49,40 @@ impl StrayDatabase {
 
 /// Failure to look into the containers of a group.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Unreadable {
+pub struct InspectionError {
     /// Error of the engine or the system.
     pub why: String,
     /// Stopped container whose databases could not be copied. No second one can stay beside it.
     pub unsaved: Option<String>,
 }
 
-impl From<String> for Unreadable {
+impl From<String> for InspectionError {
     fn from(why: String) -> Self {
         Self { why, unsaved: None }
     }
 }
 
 /// Containers that a group has on this server.
-pub(crate) struct Containers {
-    engine: Engine,
+pub(crate) struct GroupContainers {
+    engine: ContainerEngine,
     /// Name of each container, and whether it is one of the service.
     in_use: Vec<(String, bool)>,
     /// Stopped containers whose databases could not be copied.
     pub(crate) unsaved: Vec<String>,
 }
 
-impl Containers {
+impl GroupContainers {
     /// Asks the engine. Returns `None` for a group without one.
-    pub(crate) async fn of(config: &GroupConfig) -> Result<Option<Self>, String> {
+    pub(crate) async fn list(config: &GroupConfig) -> Result<Option<Self>, String> {
         let Some(container) = &config.container else { return Ok(None) };
-        let slots = Slot::BOTH.map(|slot| config.unit_of(slot).container_name());
+        let slots = Slot::BOTH.map(|slot| config.slot_unit(slot).container_name());
         let worker = config.unit.worker_prefix().replace(':', "__");
         let mut found = Self { engine: container.engine, in_use: Vec::new(), unsaved: Vec::new() };
-        for name in names(container.engine).await? {
-            let own = name.strip_suffix(UNSAVED).unwrap_or(&name);
-            let is_of_service = slots.iter().chain(&container.name).any(|slot| slot == own);
-            match is_of_service || own.starts_with(&worker) {
-                true if own == name => found.in_use.push((name, is_of_service)),
+        for name in container_names(container.engine).await? {
+            let base_name = name.strip_suffix(UNSAVED_SUFFIX).unwrap_or(&name);
+            let is_of_service = slots.iter().chain(&container.name).any(|slot| slot == base_name);
+            match is_of_service || base_name.starts_with(&worker) {
+                true if base_name == name => found.in_use.push((name, is_of_service)),
                 true => found.unsaved.push(name),
                 false => {}
             }
@@ -102,16 +102,18 @@ impl Containers {
             else {
                 continue;
             };
-            let Some(layer) = Layer::of(self.engine, &container).await? else { continue };
+            let Some(layer) = WritableLayer::for_container(self.engine, &container).await? else {
+                continue;
+            };
             let mut paths =
                 blocking(move || layer.databases().map_err(|error| error.to_string())).await?;
             // Programs fill their caches again, and a browser has dozens of databases there.
             paths.retain(|path| path.iter().all(|part| part != ".cache"));
             paths.retain(|path| !disposable.iter().any(|above| path.starts_with(above)));
             // Those that are safe must not displace another one.
-            let working = container.working_directory();
+            let working_dir = container.working_directory();
             paths.sort_by_key(|path| {
-                persist.iter().any(|kept| path.starts_with(working.join(kept)))
+                persist.iter().any(|persisted| path.starts_with(working_dir.join(persisted)))
             });
             if paths.is_empty() {
                 continue;
@@ -119,12 +121,14 @@ impl Containers {
             let (changes, persist, is_of_service) =
                 (container.changes(self.engine).await?, persist.to_vec(), *is_of_service);
             let describe = move |path: PathBuf| {
-                let (working, parent) = (container.working_directory(), path.with_file_name(""));
-                let keeps = |kept: &PathBuf| {
-                    parent.starts_with(working.join(kept)) && !volumes::looks_like_file(kept)
+                let (working_dir, parent) =
+                    (container.working_directory(), path.with_file_name(""));
+                let keeps = |persisted: &PathBuf| {
+                    parent.starts_with(working_dir.join(persisted))
+                        && !volumes::looks_like_file(persisted)
                 };
                 let named = parent
-                    .strip_prefix(&working)
+                    .strip_prefix(&working_dir)
                     .ok()
                     .filter(|below| *below != Path::new(""))
                     .unwrap_or(&parent);
@@ -154,20 +158,20 @@ impl Containers {
 pub async fn databases(
     config: &GroupConfig,
     disposable: &[PathBuf],
-) -> Result<Vec<StrayDatabase>, Unreadable> {
-    let Some(containers) = Containers::of(config).await? else { return Ok(Vec::new()) };
+) -> Result<Vec<StrayDatabase>, InspectionError> {
+    let Some(containers) = GroupContainers::list(config).await? else { return Ok(Vec::new()) };
     let found = containers.databases(&config.group_persist, disposable).await;
-    found.map_err(|why| Unreadable { why, unsaved: containers.unsaved.first().cloned() })
+    found.map_err(|why| InspectionError { why, unsaved: containers.unsaved.first().cloned() })
 }
 
 /// Returns whether the container itself has made each file of a directory. Blocks.
 fn has_only_data(
-    container: &Present,
+    container: &ContainerInfo,
     changes: &BTreeMap<PathBuf, Change>,
     directory: &Path,
 ) -> bool {
     let is_added = |path: &Path| changes.get(path) == Some(&Change::Added);
-    let files = || files_below(&root_of(container)?, directory).ok();
+    let files = || files_below(&open_root(container)?, directory).ok();
     !["/", "/tmp"].map(Path::new).contains(&directory)
         && (is_added(directory)
             || files().is_some_and(|files| files.iter().all(|file| is_added(file))))

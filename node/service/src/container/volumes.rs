@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
-use baton_api::text::named;
-use baton_files::image::Places;
-use baton_files::image::files::{self, Entry};
+use baton_api::text::list_paths;
+use baton_files::image::ImageSettings;
+use baton_files::image::files::{self, ImageEntry};
 use baton_host::config::ContainerConfig;
 
 /// Volumes of one image. Each takes a few calls of the engine before a start.
@@ -37,20 +37,20 @@ pub struct Volumes {
     /// Paths that get a volume.
     pub kept: Vec<Volume>,
     /// Paths that cannot be one.
-    pub unkept: Vec<PathBuf>,
+    pub unsupported: Vec<PathBuf>,
 }
 
 /// Returns the beginning of the names of a group's volumes.
-pub fn prefix(group: &GroupName) -> String {
+pub fn name_prefix(group: &GroupName) -> String {
     format!("baton-{group}__")
 }
 
 /// Returns the places in a container at which the server mounts something itself.
-pub(crate) fn of_server(config: &ContainerConfig) -> Vec<PathBuf> {
-    let of_volumes = config.volumes.iter().map(|it| place_of_volume(it));
+pub(crate) fn configured_mount_points(config: &ContainerConfig) -> Vec<PathBuf> {
+    let of_volumes = config.volumes.iter().map(|it| mount_point_of(it));
     of_volumes
         .map(|it| files::absolute(it.as_ref()))
-        .chain(in_arguments(&config.arguments))
+        .chain(mount_points_in_args(&config.arguments))
         .collect()
 }
 
@@ -59,16 +59,16 @@ pub(crate) fn looks_like_file(path: &Path) -> bool {
     path.extension().is_some_and(|it| it != "d")
 }
 
-fn place_of_volume(value: &str) -> &str {
+fn mount_point_of(value: &str) -> &str {
     value.split(':').nth(1).unwrap_or(value)
 }
 
 /// Returns the places that options of `docker run` mount.
-pub(crate) fn in_arguments(words: &[String]) -> Vec<PathBuf> {
-    let place = |(at, word): (usize, &String)| {
-        let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
-        let place = match option {
-            "-v" | "--volume" => place_of_volume(value),
+pub(crate) fn mount_points_in_args(args: &[String]) -> Vec<PathBuf> {
+    let mount_point = |(at, arg): (usize, &String)| {
+        let (option, value) = arg.split_once('=').or_else(|| Some((arg, args.get(at + 1)?)))?;
+        let mount_point = match option {
+            "-v" | "--volume" => mount_point_of(value),
             "--tmpfs" => value.split(':').next()?,
             "--mount" => {
                 let mut fields = value.split(',').filter_map(|it| it.split_once('='));
@@ -76,20 +76,24 @@ pub(crate) fn in_arguments(words: &[String]) -> Vec<PathBuf> {
             }
             _ => return None,
         };
-        Some(files::absolute(place.as_ref()))
+        Some(files::absolute(mount_point.as_ref()))
     };
-    words.iter().enumerate().filter_map(place).collect()
+    args.iter().enumerate().filter_map(mount_point).collect()
 }
 
 impl Volume {
     fn new(group: &GroupName, path: PathBuf, is_new_path: bool) -> Self {
         let text = path.to_string_lossy();
-        let plain = |it: char| if it.is_ascii_alphanumeric() { it } else { '-' };
+        let plain =
+            |character: char| if character.is_ascii_alphanumeric() { character } else { '-' };
         let shown = String::from_iter(text.chars().skip(1).take(SHOWN_CHARS).map(plain));
         // No group has a slash in its name, and each path begins with one.
         let hash = blake3::hash(format!("{group}{text}").as_bytes()).to_hex();
-        let name =
-            format!("{}{shown}-{}", prefix(group), hash.get(..HASH_DIGITS).unwrap_or_default());
+        let name = format!(
+            "{}{shown}-{}",
+            name_prefix(group),
+            hash.get(..HASH_DIGITS).unwrap_or_default()
+        );
         Self { name, path, is_new_path }
     }
 }
@@ -97,13 +101,13 @@ impl Volume {
 impl Volumes {
     /// Finds the volumes of the image in `tree`: each `VOLUME`, and the paths of `persist` in its working directory. The places that are
     /// `mounted` in another way stay as they are. Blocks.
-    pub(crate) fn of(
+    pub(crate) fn for_image(
         group: &GroupName,
         tree: &Path,
         persist: &[PathBuf],
         mounted: &[PathBuf],
     ) -> Result<Self, String> {
-        let places = Places::of(tree)?;
+        let places = ImageSettings::load(tree)?;
         let declared = places.volumes();
         if declared.len() > VOLUMES_MAX {
             return Err(format!(
@@ -121,21 +125,21 @@ impl Volumes {
         let found = match named.is_empty() {
             true => Default::default(),
             false => files::list(tree, |it| named.contains(it))
-                .map_err(|it| format!("its image cannot be read: {it}"))?,
+                .map_err(|error| format!("its image cannot be read: {error}"))?,
         };
         let mut volumes = Self::default();
         for path in declared.iter().filter(|it| !mounted.contains(it)).chain(&named) {
             let is_new_path = named.contains(path) && !found.contains_key(path);
             let is_directory = found
                 .get(path)
-                .map_or(!is_new_path || !looks_like_file(path), |it| *it == Entry::Directory);
+                .map_or(!is_new_path || !looks_like_file(path), |it| *it == ImageEntry::Directory);
             // After a colon, the engine would read options for the mount.
-            let is_plain = path
-                .to_str()
-                .is_some_and(|it| !it.contains(|it: char| it == ':' || it.is_control()));
+            let is_plain = path.to_str().is_some_and(|text| {
+                !text.contains(|character: char| character == ':' || character.is_control())
+            });
             match is_directory && is_plain {
                 true => volumes.kept.push(Volume::new(group, path.clone(), is_new_path)),
-                false => volumes.unkept.push(path.clone()),
+                false => volumes.unsupported.push(path.clone()),
             }
         }
         Ok(volumes)
@@ -143,16 +147,21 @@ impl Volumes {
 
     /// Returns the options for the engine.
     pub(super) fn options(&self) -> impl Iterator<Item = String> {
-        self.kept.iter().map(|it| format!("--volume={}:{}", it.name, it.path.display()))
+        self.kept.iter().map(|volume| format!("--volume={}:{}", volume.name, volume.path.display()))
     }
 
     /// Describes what the service will miss, if the image in `new` replaces that in `old`, which has the volumes `before`. Blocks.
-    pub(crate) fn surprises(&self, before: &Self, (old, new): (&Path, &Path)) -> Vec<String> {
-        let hidden = |Volume { name, path, .. }: &Volume| match files::changed(old, new, path) {
+    pub(crate) fn upgrade_warnings(
+        &self,
+        before: &Self,
+        (old, new): (&Path, &Path),
+    ) -> Vec<String> {
+        let hidden = |Volume { name, path, .. }: &Volume| match files::changed_files(old, new, path)
+        {
             Ok(changed) if changed.is_empty() => None,
             Ok(changed) => Some(format!(
                 "the volume {name} hides files that this image has changed: {}. The service sees the old ones. Move such files out of {}",
-                named(&changed),
+                list_paths(&changed),
                 path.display()
             )),
             Err(error) => Some(format!(
@@ -191,18 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn each_directory_gets_a_volume_unless_something_keeps_it_already() {
+    fn each_directory_gets_a_volume_unless_already_mounted() {
         let config = r#"{"WorkingDir": "/app", "Volumes": {"/data/": {}, "/own": {}, "/tmp": {}, "/etc:ro,z": {}, "/x/../app/media": {}}}"#;
         let tree = image(config);
         let persist = ["uploads", "uploads/big", "media/small", "server", "shop.db", "conf.d"]
             .map(PathBuf::from);
-        let mounted = in_arguments(
+        let mounted = mount_points_in_args(
             &["--tmpfs=/tmp:size=1m", "--mount", "type=bind,src=/srv,dst=/own"].map(String::from),
         );
         let volumes =
-            Volumes::of(&"web".parse().unwrap(), tree.path(), &persist, &mounted).unwrap();
+            Volumes::for_image(&"web".parse().unwrap(), tree.path(), &persist, &mounted).unwrap();
         let kept = Vec::from_iter(
-            volumes.kept.iter().map(|it| (it.path.to_str().unwrap(), it.is_new_path)),
+            volumes.kept.iter().map(|volume| (volume.path.to_str().unwrap(), volume.is_new_path)),
         );
         assert_eq!(
             kept,
@@ -213,12 +222,15 @@ mod tests {
                 ("/app/uploads", true)
             ]
         );
-        assert_eq!(volumes.unkept, ["/etc:ro,z", "/app/server", "/app/shop.db"].map(PathBuf::from));
+        assert_eq!(
+            volumes.unsupported,
+            ["/etc:ro,z", "/app/server", "/app/shop.db"].map(PathBuf::from)
+        );
     }
 
     /// A name that changes would leave all data behind.
     #[test]
-    fn the_name_of_a_volume_is_pinned_and_belongs_to_one_path_of_one_group() {
+    fn volume_name_is_stable_and_unique_per_group_and_path() {
         let name =
             |group: &str, path: &str| Volume::new(&group.parse().unwrap(), path.into(), false).name;
         assert_eq!(name("web", "/var/lib/app"), "baton-web__var-lib-app-acb9aba17e7e");

@@ -5,20 +5,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::anchor::Anchor;
-use super::anchor::Changes as _;
-use super::home::{Kept, Reason, numbers_before};
-use super::site::Site;
-use super::{Directory, step};
+use super::dir_ops::DirHandle;
+use super::dir_ops::DirOps as _;
+use super::locked::LockedDirectory;
+use super::user_data::{ArchiveKind, ArchivedFiles, displaced_archive_numbers};
+use super::{GroupDirectory, fs_step};
 use baton_files::runnable::SERVICE_FILE;
 
 /// File among the views that exists from the first deployment until `baton unadopt` begins. Without it, the daemon makes no link.
-const ADOPTED: &str = "adopted";
+const ADOPTED_MARKER: &str = "adopted";
 
-impl Directory {
+impl GroupDirectory {
     /// Returns whether the daemon shows the releases of an adopted service here.
     pub fn is_taken_over(&self) -> bool {
-        self.views.join(ADOPTED).exists()
+        self.views.join(ADOPTED_MARKER).exists()
     }
 
     /// Returns whether files can move between the directory and its views. A rename cannot leave a file system.
@@ -30,66 +30,75 @@ impl Directory {
     /// Lets the daemon show releases here. `change` has the files of the release that the directory holds, and those of the first
     /// one to show. What only the former has moves aside, or a web server would go on serving a page that the release has deleted.
     pub(crate) fn take_over(&self, change: Option<(&Path, &Path)>) -> io::Result<()> {
-        let site = self.site()?;
+        let locked = self.lock()?;
         if let Some(trees) = change {
-            let mut moved = Kept::new();
-            let done = site.move_dropped(&site.own()?, Path::new(""), trees, &mut moved);
-            site.tell_kept(Reason::Before, &moved);
+            let mut moved = ArchivedFiles::new();
+            let done = locked.move_deleted_aside(
+                &locked.open_local_files()?,
+                Path::new(""),
+                trees,
+                &mut moved,
+            );
+            locked.report_archived(ArchiveKind::Displaced, &moved);
             done?;
         }
-        step::write(&site.views.join(ADOPTED), b"")?;
-        site.views.sync()
+        fs_step::write(&locked.views.join(ADOPTED_MARKER), b"")?;
+        locked.views.sync()
     }
 
     /// Puts plain files in the place of each link, and removes the views. No reader finds a file missing meanwhile.
     ///
     /// `renew` gets the files from before the first view, and the owner for new ones. It must make them equal to the release in `tree`.
     /// So a file that no release has changed comes back with its owner, mode and time. After an error, the same call goes on.
-    pub fn dissolve(
+    pub fn unadopt(
         &self,
         tree: &Path,
         renew: impl FnOnce(&Path, &Metadata) -> io::Result<()>,
     ) -> io::Result<()> {
-        let site = self.site()?;
-        site.views.clear(ADOPTED)?;
-        let first = numbers_before(&self.home).first().copied().unwrap_or(1);
-        let (plain, own) = (site.shelf(Reason::Before, first)?, site.own()?);
-        renew(&plain.path(), &own.path().metadata()?)?;
-        site.views.sync()?;
-        self.exchange_links(&own, &plain)?;
-        let _ = step::remove_dir(&site.home()?.join(Reason::Before.name(first))); // only if it is empty
-        site.views.sync()?;
-        site.delete_all(Some(tree))
+        let locked = self.lock()?;
+        locked.views.remove_all(ADOPTED_MARKER)?;
+        let first = displaced_archive_numbers(&self.user_data).first().copied().unwrap_or(1);
+        let (plain, local) =
+            (locked.open_archive(ArchiveKind::Displaced, first)?, locked.open_local_files()?);
+        renew(&plain.path(), &local.path().metadata()?)?;
+        locked.views.sync()?;
+        self.exchange_links(&local, &plain)?;
+        let _ =
+            fs_step::remove_dir(&locked.open_user_data()?.join(ArchiveKind::Displaced.name(first))); // only if it is empty
+        locked.views.sync()?;
+        locked.delete_all(Some(tree))
     }
 
     /// Exchanges each link in `here` with the entry of its name in `plain`.
-    fn exchange_links(&self, here: &Anchor, plain: &Anchor) -> io::Result<()> {
+    fn exchange_links(&self, here: &DirHandle, plain: &DirHandle) -> io::Result<()> {
         for name in here.names()? {
-            let (place, file) = (here.join(&name), plain.join(&name));
-            if !self.leads_to_view(&place) {
+            let (entry_path, file) = (here.join(&name), plain.join(&name));
+            if !self.is_view_link(&entry_path) {
                 // Such a directory is the parent of a path of `persist`.
-                if let (Ok(here), Ok(plain)) = (Anchor::open(&place), Anchor::open(&file)) {
+                if let (Ok(here), Ok(plain)) =
+                    (DirHandle::open(&entry_path), DirHandle::open(&file))
+                {
                     self.exchange_links(&here, &plain)?;
-                    let _ = step::remove_dir(&file);
+                    let _ = fs_step::remove_dir(&file);
                 }
             } else if file.symlink_metadata().is_ok() {
-                step::exchange(&file, &place)?;
-                step::remove_file(&file)?;
+                fs_step::exchange(&file, &entry_path)?;
+                fs_step::remove_file(&file)?;
             } else {
-                step::remove_file(&place)?;
+                fs_step::remove_file(&entry_path)?;
             }
         }
         Ok(())
     }
 }
 
-impl Site<'_> {
-    fn move_dropped(
+impl LockedDirectory<'_> {
+    fn move_deleted_aside(
         &self,
-        here: &Anchor,
+        here: &DirHandle,
         parent: &Path,
         trees @ (old, new): (&Path, &Path),
-        moved: &mut Kept,
+        moved: &mut ArchivedFiles,
     ) -> io::Result<()> {
         let has = |tree: &Path, path: &Path| tree.join(path).symlink_metadata().is_ok();
         for name in here.names()? {
@@ -97,9 +106,9 @@ impl Site<'_> {
             if path == Path::new(SERVICE_FILE) || self.directory.persist.contains(&path) {
                 continue;
             }
-            if self.directory.is_parent_of_kept(&path) {
-                if let Ok(inner) = Anchor::open(&here.join(&name)) {
-                    self.move_dropped(&inner, &path, trees, moved)?;
+            if self.directory.is_parent_of_persisted(&path) {
+                if let Ok(inner) = DirHandle::open(&here.join(&name)) {
+                    self.move_deleted_aside(&inner, &path, trees, moved)?;
                 }
             } else if has(old, &path) && !has(new, &path) {
                 self.move_aside(here, &path, self.next_number()?, moved)?;

@@ -11,110 +11,110 @@ use std::sync::OnceLock;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
-use super::anchor::Changes as _;
-use super::anchor::{Anchor, Limits};
-use super::record::{Content, Record, key};
-use super::site::{Site, View};
-use super::{Linking, NEW, step};
+use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, DirPermissions};
+use super::locked::{LockedDirectory, View};
+use super::record::{EntryContent, ViewRecord, record_key};
+use super::{LinkMode, NEW, fs_step};
 use baton_files::parallel;
 use baton_files::runnable::SERVICE_FILE;
 
 /// Entries of a release from which on several threads copy its directories.
-pub(super) const PARALLEL_FROM_ENTRIES: usize = 1000;
+pub(super) const PARALLEL_ENTRIES_MIN: usize = 1000;
 
 /// Entries that were put into the new view.
 #[derive(Default)]
-pub(super) struct Copied {
+pub(super) struct CopiedEntries {
     /// Directories below the top, each before its content, with the limits that they are to get.
-    pub directories: Vec<(PathBuf, Limits)>,
+    pub directories: Vec<(PathBuf, DirPermissions)>,
     /// All other entries, by their keys in a record.
-    pub made: Vec<(String, Content)>,
+    pub files: Vec<(String, EntryContent)>,
 }
 
 /// Earlier view, whose files may be linked.
-struct Donor {
+struct DonorView {
     view: View,
-    top: Anchor,
+    top: DirHandle,
     /// Record of the view. It is read when it is first needed, because for 100,000 files it has 10 MB.
-    record: OnceLock<Option<Record>>,
+    record: OnceLock<Option<ViewRecord>>,
 }
 
 /// Work on one new view.
-struct Copying<'a> {
-    site: &'a Site<'a>,
+struct ViewCopier<'a> {
+    locked: &'a LockedDirectory<'a>,
     tree: &'a Path,
     /// Files that the directory shows now.
-    served: Anchor,
+    served: DirHandle,
     /// Record of these files, if they are a view.
-    served_record: Option<Record>,
+    served_record: Option<ViewRecord>,
     /// Earlier views, the best first.
-    donors: Vec<Donor>,
+    donors: Vec<DonorView>,
     /// Paths of the release that stay out.
-    left_out: Vec<PathBuf>,
+    excluded: Vec<PathBuf>,
     /// Top of the new view. Other users can reach nothing in it before it gets its limits, so plain paths are safe.
     top: PathBuf,
-    gives_way: &'a (dyn Fn() -> bool + Sync),
+    should_yield: &'a (dyn Fn() -> bool + Sync),
 }
 
 /// Directory of the new view, with the same one in the other views. Those are opened when they are first needed.
-struct Folder<'a> {
-    new: Anchor,
+struct TargetDir<'a> {
+    new: DirHandle,
     path: &'a Path,
-    served: Option<Anchor>,
-    donors: Vec<(&'a Donor, OnceCell<Option<Anchor>>)>,
+    served: Option<DirHandle>,
+    donors: Vec<(&'a DonorView, OnceCell<Option<DirHandle>>)>,
 }
 
 /// Entry of the release.
-struct Original {
+struct ReleaseEntry {
     entry: DirEntry,
     name: OsString,
     /// Path within the release.
     path: PathBuf,
-    facts: Metadata,
+    metadata: Metadata,
     /// Whether the new view has an entry of this name already.
     is_drafted: bool,
 }
 
-impl Site<'_> {
-    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already. Once `gives_way` is true,
+impl LockedDirectory<'_> {
+    /// Gives the view `new` the entries of a release, and no others. Keeps those that it has already. Once `should_yield` is true,
     /// it leaves the rest undone.
     pub(super) fn copy_release(
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: Linking,
-        gives_way: &(dyn Fn() -> bool + Sync),
-    ) -> io::Result<Copied> {
+        linking: LinkMode,
+        should_yield: &(dyn Fn() -> bool + Sync),
+    ) -> io::Result<CopiedEntries> {
         // The view in service comes first, because its files have the right time already.
-        let (mut earlier, current) = (self.list()?, self.current());
+        let (mut earlier, current) = (self.list_views()?, self.current());
         earlier.sort_by_key(|it| Some(*it) == current);
         let donor =
-            |view| Some(Donor { view, top: self.open(view).ok()?, record: OnceLock::new() });
-        let kept = self.directory.persist.iter().cloned();
-        let copying = Copying {
-            site: self,
+            |view| Some(DonorView { view, top: self.open(view).ok()?, record: OnceLock::new() });
+        let persisted = self.directory.persist.iter().cloned();
+        let copying = ViewCopier {
+            locked: self,
             tree,
-            served: self.served()?,
+            served: self.open_served()?,
             served_record: current.and_then(|it| self.record(it)),
             donors: earlier.into_iter().rev().filter_map(donor).collect(),
-            left_out: kept
+            excluded: persisted
                 .chain(self.linked_writable(release, linking))
                 .chain([SERVICE_FILE.into()])
                 .collect(),
             top: self.views.join(NEW),
-            gives_way,
+            should_yield,
         };
         if !copying.top.exists() {
-            step::create_dir(&copying.top, 0o700)?;
+            fs_step::create_dir(&copying.top, 0o700)?;
         }
         let is_large = self
             .directory
             .manifest
             .as_ref()
-            .is_some_and(|it| it.entries().len() >= PARALLEL_FROM_ENTRIES);
-        let (mut all, mut level) = (Copied::default(), vec![PathBuf::new()]);
+            .is_some_and(|manifest| manifest.entries().len() >= PARALLEL_ENTRIES_MIN);
+        let (mut all, mut level) = (CopiedEntries::default(), vec![PathBuf::new()]);
         while !level.is_empty() {
-            let copy = |path: &PathBuf| copying.copy_folder(path);
+            let copy = |path: &PathBuf| copying.copy_dir(path);
             let folders = match is_large {
                 true => parallel::map_items(&level, copy)?,
                 false => level.iter().map(copy).collect::<io::Result<_>>()?,
@@ -123,110 +123,120 @@ impl Site<'_> {
             for folder in folders {
                 level.extend(folder.directories.iter().map(|(path, _)| path.clone()));
                 all.directories.extend(folder.directories);
-                all.made.extend(folder.made);
+                all.files.extend(folder.files);
             }
         }
         Ok(all)
     }
 }
 
-impl Copying<'_> {
+impl ViewCopier<'_> {
     /// Copies the entries of one directory, without their content.
-    fn copy_folder(&self, path: &Path) -> io::Result<Copied> {
+    fn copy_dir(&self, path: &Path) -> io::Result<CopiedEntries> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
-        let new = Anchor::open(&self.top.join(path))?;
-        let (mut drafted, mut copied) = (new.names()?.collect_set(), Copied::default());
-        let folder = Folder { new, path, served: self.served.below(path).ok(), donors };
+        let new = DirHandle::open(&self.top.join(path))?;
+        let (mut drafted, mut copied) = (new.names()?.collect_set(), CopiedEntries::default());
+        let folder = TargetDir { new, path, served: self.served.open_subdir(path).ok(), donors };
         for entry in fs::read_dir(self.tree.join(path))? {
-            if (self.gives_way)() {
-                return Ok(Copied::default());
+            if (self.should_yield)() {
+                return Ok(CopiedEntries::default());
             }
             let entry = entry?;
-            let (name, facts) = (entry.file_name(), entry.metadata()?);
+            let (name, metadata) = (entry.file_name(), entry.metadata()?);
             let path = path.join(&name);
-            if !self.left_out.contains(&path) {
+            if !self.excluded.contains(&path) {
                 let is_drafted = drafted.remove(&name);
-                let original = Original { entry, name, path, facts, is_drafted };
+                let original = ReleaseEntry { entry, name, path, metadata, is_drafted };
                 self.copy_entry(&folder, original, &mut copied)?;
             }
         }
-        drafted.iter().try_for_each(|name| folder.new.clear(name))?;
+        drafted.iter().try_for_each(|name| folder.new.remove_all(name))?;
         Ok(copied)
     }
 
     fn copy_entry(
         &self,
-        folder: &Folder<'_>,
-        original: Original,
-        copied: &mut Copied,
+        folder: &TargetDir<'_>,
+        original: ReleaseEntry,
+        copied: &mut CopiedEntries,
     ) -> io::Result<()> {
-        let place = || folder.new.join(&original.name);
-        if original.facts.is_dir() {
-            if self.keep_drafted(folder, &original, None)?.is_none() {
-                step::create_dir(&place(), 0o700)?;
+        let entry_path = || folder.new.join(&original.name);
+        if original.metadata.is_dir() {
+            if self.reuse_drafted(folder, &original, None)?.is_none() {
+                fs_step::create_dir(&entry_path(), 0o700)?;
             }
-            copied.directories.push((original.path, Limits::of(&original.facts).read_only()));
+            copied.directories.push((
+                original.path,
+                DirPermissions::from_metadata(&original.metadata).read_only(),
+            ));
             return Ok(());
         }
         let content = self.content(&original)?;
         let date = |added: Metadata| {
             let served = folder.served.as_ref().map(|it| it.join(&original.name));
-            self.site.date((&place(), &added), &content, served)
+            self.locked.set_mtime((&entry_path(), &added), &content, served)
         };
-        match (self.keep_drafted(folder, &original, Some(&content))?, original.facts.is_symlink()) {
+        match (
+            self.reuse_drafted(folder, &original, Some(&content))?,
+            original.metadata.is_symlink(),
+        ) {
             (Some(_), true) => {}
-            (None, true) => step::symlink(fs::read_link(original.entry.path())?, &place())?,
+            (None, true) => fs_step::symlink(fs::read_link(original.entry.path())?, &entry_path())?,
             (Some(drafted), false) => date(drafted)?,
             (None, false) if self.link_served(folder, &original, &content)? => {}
             (None, false) => date(self.add_file(folder, &original, &content)?)?,
         }
-        copied.made.push((key(&original.path), content));
+        copied.files.push((record_key(&original.path), content));
         Ok(())
     }
 
     /// Returns the facts of the entry that the draft has for an original, if it is still right. Removes a wrong one.
-    fn keep_drafted(
+    fn reuse_drafted(
         &self,
-        folder: &Folder<'_>,
-        original: &Original,
-        content: Option<&Content>,
+        folder: &TargetDir<'_>,
+        original: &ReleaseEntry,
+        content: Option<&EntryContent>,
     ) -> io::Result<Option<Metadata>> {
         if !original.is_drafted {
             return Ok(None);
         }
-        let kept = self.matching(&folder.new.join(&original.name), &original.facts, content)?;
+        let kept =
+            self.metadata_if_equal(&folder.new.join(&original.name), &original.metadata, content)?;
         if kept.is_none() {
-            folder.new.clear(&original.name)?;
+            folder.new.remove_all(&original.name)?;
         }
         Ok(kept)
     }
 
     /// Returns the content of an entry of the release. For a small file, the hash of its only chunk tells it.
-    fn content(&self, Original { entry, path, facts, .. }: &Original) -> io::Result<Content> {
-        let manifest = self.site.directory.manifest.as_ref();
+    fn content(
+        &self,
+        ReleaseEntry { entry, path, metadata: facts, .. }: &ReleaseEntry,
+    ) -> io::Result<EntryContent> {
+        let manifest = self.locked.directory.manifest.as_ref();
         match manifest.and_then(|it| it.get(path.to_str()?)).map(|it| it.kind.chunks()) {
             Some([chunk]) if facts.is_file() && facts.len() == u64::from(chunk.len) => {
-                Ok(Content::File(chunk.hash.0.into()))
+                Ok(EntryContent::File(chunk.hash.0.into()))
             }
             Some(chunks @ [_, _, ..]) if facts.is_file() => {
-                self.site.directory.draft.whole_hashes().of(chunks, &entry.path())
+                self.locked.directory.draft.whole_hashes().content(chunks, &entry.path())
             }
-            _ => self.site.hashes.of_found(&entry.path(), facts),
+            _ => self.locked.hashes.content_with_metadata(&entry.path(), facts),
         }
     }
 
-    /// Returns the facts of the entry at `place`, if it equals the `original` in the release. A directory has no `content`.
-    fn matching(
+    /// Returns the facts of the entry at `entry_path`, if it equals the `original` in the release. A directory has no `content`.
+    fn metadata_if_equal(
         &self,
-        place: &Path,
+        entry_path: &Path,
         original: &Metadata,
-        content: Option<&Content>,
+        content: Option<&EntryContent>,
     ) -> io::Result<Option<Metadata>> {
-        let found = place.symlink_metadata()?;
+        let found = entry_path.symlink_metadata()?;
         let is_same = match content {
             Some(content) => {
-                facts(&found) == facts(original)
-                    && self.site.hashes.of_found(place, &found)? == *content
+                owner_mode_size(&found) == owner_mode_size(original)
+                    && self.locked.hashes.content_with_metadata(entry_path, &found)? == *content
             }
             None => found.is_dir(),
         };
@@ -237,17 +247,18 @@ impl Copying<'_> {
     /// Unchanged files take this way, which spares them the search of [`Self::add_file`].
     fn link_served(
         &self,
-        folder: &Folder<'_>,
-        original: &Original,
-        content: &Content,
+        folder: &TargetDir<'_>,
+        original: &ReleaseEntry,
+        content: &EntryContent,
     ) -> io::Result<bool> {
-        let (Folder { new, served, .. }, Original { name, path, .. }) = (folder, original);
+        let (TargetDir { new, served, .. }, ReleaseEntry { name, path, .. }) = (folder, original);
         let Some(served) = served else { return Ok(false) };
-        let is_made = self.served_record.as_ref().is_some_and(|it| it.has_made(path, content));
+        let is_made =
+            self.served_record.as_ref().is_some_and(|it| it.is_from_release(path, content));
         let mut is_linked = false;
         if is_made {
             let link = || new.link_from(served, name).map(|()| is_linked = true);
-            let _ = self.site.hashes.cache.link(served, name.as_ref(), link);
+            let _ = self.locked.hashes.cache.link(served, name.as_ref(), link);
         }
         if !is_linked {
             return Ok(false);
@@ -255,8 +266,8 @@ impl Copying<'_> {
         // The link is examined and not its source, which the owner of the view could replace in between.
         let is_same = new.open_file(name).and_then(|file| {
             let found = file.metadata()?;
-            Ok(facts(&found) == facts(&original.facts)
-                && self.site.hashes.of_open(file, &found)? == *content)
+            Ok(owner_mode_size(&found) == owner_mode_size(&original.metadata)
+                && self.locked.hashes.content_of_open_file(file, &found)? == *content)
         });
         match is_same {
             Ok(true) => Ok(true),
@@ -267,21 +278,21 @@ impl Copying<'_> {
     /// Links or copies a file of the release, and returns the facts of the new entry.
     fn add_file(
         &self,
-        folder: &Folder<'_>,
-        original: &Original,
-        content: &Content,
+        folder: &TargetDir<'_>,
+        original: &ReleaseEntry,
+        content: &EntryContent,
     ) -> io::Result<Metadata> {
-        let (found, to) = (&original.facts, &folder.new.join(&original.name));
+        let (found, to) = (&original.metadata, &folder.new.join(&original.name));
         for donor in self.donors_of(folder, original, content) {
             // The donor may have been replaced since the look at it.
-            if step::hard_link(&donor, to).is_ok() {
-                match self.matching(to, found, Some(content))? {
+            if fs_step::hard_link(&donor, to).is_ok() {
+                match self.metadata_if_equal(to, found, Some(content))? {
                     Some(linked) => return Ok(linked),
-                    None => step::remove_file(to)?,
+                    None => fs_step::remove_file(to)?,
                 }
             }
         }
-        step::copy(&original.entry.path(), to)?;
+        fs_step::copy(&original.entry.path(), to)?;
         lchown(to, Some(found.uid()), Some(found.gid()))?;
         to.symlink_metadata()
     }
@@ -289,22 +300,22 @@ impl Copying<'_> {
     /// Returns the files of earlier views that have this content.
     fn donors_of(
         &self,
-        folder: &Folder<'_>,
-        Original { name, path, facts, .. }: &Original,
-        content: &Content,
+        folder: &TargetDir<'_>,
+        ReleaseEntry { name, path, metadata: facts, .. }: &ReleaseEntry,
+        content: &EntryContent,
     ) -> impl Iterator<Item = PathBuf> {
         folder.donors.iter().filter_map(move |(donor, opened)| {
-            let place =
-                opened.get_or_init(|| donor.top.below(folder.path).ok()).as_ref()?.join(name);
-            self.matching(&place, facts, Some(content)).ok()??;
+            let entry_path =
+                opened.get_or_init(|| donor.top.open_subdir(folder.path).ok()).as_ref()?.join(name);
+            self.metadata_if_equal(&entry_path, facts, Some(content)).ok()??;
             // A person's edit may equal the release. It must not share its inode with a view that can be written again.
-            let record = donor.record.get_or_init(|| self.site.record(donor.view));
-            record.as_ref().is_none_or(|it| it.has_made(path, content)).then_some(place)
+            let record = donor.record.get_or_init(|| self.locked.record(donor.view));
+            record.as_ref().is_none_or(|it| it.is_from_release(path, content)).then_some(entry_path)
         })
     }
 }
 
 /// Returns what a copy has in common with its original, besides the content.
-fn facts(entry: &Metadata) -> (u32, u32, u64) {
+fn owner_mode_size(entry: &Metadata) -> (u32, u32, u64) {
     (entry.uid(), entry.mode(), entry.len())
 }

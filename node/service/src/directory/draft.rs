@@ -11,46 +11,46 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use baton_base::id::ReleaseId;
 use baton_host::hash_cache::HashCache;
 
-use super::anchor::Changes as _;
-use super::record::WholeHashes;
-use super::site::Site;
-use super::{Anchor, Directory, Linking, NEW};
+use super::dir_ops::DirOps as _;
+use super::locked::LockedDirectory;
+use super::record::FileHashCache;
+use super::{DirHandle, GroupDirectory, LinkMode, NEW};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Draft(Arc<Shared>);
+pub(crate) struct ViewDraft(Arc<DraftState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct DraftState {
     /// Release of the draft.
-    made: Mutex<Option<ReleaseId>>,
+    release: Mutex<Option<ReleaseId>>,
     /// Hashes of the files of all views, which outlast a switch.
     hash_cache: OnceLock<Arc<HashCache>>,
-    whole_hashes: WholeHashes,
+    whole_hashes: FileHashCache,
     /// Number of threads that wait for the directory.
     waiting: AtomicUsize,
 }
 
-impl Draft {
+impl ViewDraft {
     fn replace(&self, new: Option<ReleaseId>) -> Option<ReleaseId> {
-        std::mem::replace(&mut self.0.made.lock().unwrap_or_else(PoisonError::into_inner), new)
+        std::mem::replace(&mut self.0.release.lock().unwrap_or_else(PoisonError::into_inner), new)
     }
 
-    pub(super) fn hash_cache(&self, views: &Anchor) -> Arc<HashCache> {
+    pub(super) fn hash_cache(&self, views: &DirHandle) -> Arc<HashCache> {
         Arc::clone(self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into()))
     }
 
-    pub(super) fn whole_hashes(&self) -> &WholeHashes {
+    pub(super) fn whole_hashes(&self) -> &FileHashCache {
         &self.0.whole_hashes
     }
 
     /// Returns whether another thread waits for the directory.
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.0.waiting.load(Ordering::Relaxed) > 0
     }
 
     /// Waits for the directory. The work on a draft or an old view ends for that, because a service that has crashed may need the directory to start.
-    pub(super) fn interrupt<T>(&self, wait: impl FnOnce() -> T) -> T {
+    pub(super) fn with_priority<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.0.waiting.fetch_add(1, Ordering::Relaxed);
         let result = wait();
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -58,36 +58,36 @@ impl Draft {
     }
 }
 
-impl Directory {
+impl GroupDirectory {
     /// Drafts the view of a release, if the directory shows another one and the disk has room to spare.
-    pub(crate) fn copy_ahead(
+    pub(crate) fn prepare_draft(
         &self,
         release: ReleaseId,
         tree: &Path,
-        linking: Linking,
+        linking: LinkMode,
     ) -> io::Result<()> {
-        let site = self.site()?;
-        if site.current().is_none_or(|it| it.release == release) || !site.has_room() {
+        let locked = self.lock()?;
+        if locked.current().is_none_or(|it| it.release == release) || !locked.has_disk_space() {
             return Ok(());
         }
-        site.take_up_draft(release)?;
-        let is_awaited = || self.draft.is_awaited();
-        if let Err(error) = site.copy_release(release, tree, linking, &is_awaited) {
-            return site.views.clear(NEW).and(Err(error));
+        locked.resume_draft(release)?;
+        let has_waiters = || self.draft.has_waiters();
+        if let Err(error) = locked.copy_release(release, tree, linking, &has_waiters) {
+            return locked.views.remove_all(NEW).and(Err(error));
         }
         self.draft.replace(Some(release));
         // This leaves less to the sync of the switch, and needs no lock.
-        let views = site.views.below(Path::new(""))?;
-        drop(site);
+        let views = locked.views.open_subdir(Path::new(""))?;
+        drop(locked);
         views.sync()
     }
 }
 
-impl Site<'_> {
+impl LockedDirectory<'_> {
     /// Goes on from the draft of a release, or removes whatever else has that place.
-    pub(super) fn take_up_draft(&self, release: ReleaseId) -> io::Result<()> {
+    pub(super) fn resume_draft(&self, release: ReleaseId) -> io::Result<()> {
         let is_there = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
         let is_drafted = self.directory.draft.replace(None) == Some(release) && is_there;
-        if is_drafted { Ok(()) } else { self.views.clear(NEW) }
+        if is_drafted { Ok(()) } else { self.views.remove_all(NEW) }
     }
 }

@@ -6,9 +6,9 @@ use baton_rollout::agent::report::NOTES_MAX;
 
 /// Notes of one group that nobody has taken yet. The log of the daemon has each of them, too.
 #[derive(Clone, Debug, Default)]
-pub struct Notes(Arc<Mutex<Vec<String>>>);
+pub struct DeployNotes(Arc<Mutex<Vec<String>>>);
 
-impl Notes {
+impl DeployNotes {
     pub(crate) fn add(&self, note: String) {
         tracing::warn!("{note}");
         let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);

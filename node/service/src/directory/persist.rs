@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 use baton_base::id::GroupName;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
-use super::anchor::Changes as _;
-use super::anchor::{Anchor, make_directory};
 use super::database::{self, is_database};
-use super::{Directory, Linking, step};
-use crate::adopted::changes::config_here;
-use baton_files::access::Access;
+use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, make_directory};
+use super::{GroupDirectory, LinkMode, fs_step};
+use crate::adopted::changes::local_config;
+use baton_files::access::FileAccess;
 use baton_host::config::{GroupConfig, UnitConfig};
-use baton_host::store::Place;
+use baton_host::store::Placeholder;
 use baton_host::user::Owner;
 
 /// Place at which a unit sees the server's own directory, if that holds a database without a directory of its own.
-const DATABASES: &str = "/run/baton-data";
+const DATABASE_MOUNT: &str = "/run/baton-data";
 
 /// Number of paths that a server reports, and the longest of them.
 const REPORTED_MAX: usize = 4;
@@ -36,7 +36,7 @@ pub fn paths(unit: &UnitConfig) -> Vec<PathBuf> {
 }
 
 /// Returns the paths that the server reports to the leader, databases first.
-pub fn reported(unit: &UnitConfig) -> Vec<String> {
+pub fn reported_paths(unit: &UnitConfig) -> Vec<String> {
     let (databases, others): (Vec<_>, Vec<_>) = unit.persist.iter().partition(|it| is_database(it));
     let paths = databases.into_iter().chain(others).map(|it| it.display().to_string());
     paths.filter(|it| it.len() <= REPORTED_BYTES_MAX).take(REPORTED_MAX).collect()
@@ -44,134 +44,141 @@ pub fn reported(unit: &UnitConfig) -> Vec<String> {
 
 /// Returns the lines of a unit file that mount the paths of `persist` into the release. A path inside another one has no mount,
 /// because the service could put a link in its place.
-pub fn mounts(unit: &UnitConfig) -> String {
-    let directory = Directory::new(&unit.directory, &unit.persist);
-    let own = directory.own();
+pub fn bind_mount_lines(unit: &UnitConfig) -> String {
+    let directory = GroupDirectory::new(&unit.directory, &unit.persist);
+    let local = directory.local_files();
     let line = |from: &Path, at: &Path| match from == at {
         true => format!("BindPaths={}\n", from.display()),
         false => format!("BindPaths={}:{}\n", from.display(), at.display()),
     };
-    let mount = |kept: &Path| line(&own.join(kept), &unit.directory.join(kept));
-    let lines = |kept: &PathBuf| match directory.databases().any(|it| it == kept) {
-        false => mount(kept),
-        true if directory.has_own_directory(kept) => mount(&database::directory_of(kept)),
+    let mount = |persisted: &Path| line(&local.join(persisted), &unit.directory.join(persisted));
+    let lines = |persisted: &PathBuf| match directory.databases().any(|it| it == persisted) {
+        false => mount(persisted),
+        true if directory.has_own_directory(persisted) => mount(&database::directory_of(persisted)),
         // The package's removal takes the paths that it must spare from these lines, so the database has its own, too.
-        true => mount(kept) + &line(&own, Path::new(DATABASES)),
+        true => mount(persisted) + &line(&local, Path::new(DATABASE_MOUNT)),
     };
-    directory.outermost().map(lines).collect()
+    directory.outermost_persist_paths().map(lines).collect()
 }
 
-/// Returns what a release needs at the paths of `persist`, so that a unit can [mount](mounts) them.
-pub fn places(directory: &Directory) -> Result<Vec<(PathBuf, Place)>, String> {
+/// Returns what a release needs at the paths of `persist`, so that a unit can [mount](bind_mount_lines) them.
+pub fn mount_points(directory: &GroupDirectory) -> Result<Vec<(PathBuf, Placeholder)>, String> {
     let mut places = Vec::new();
-    for kept in directory.outermost() {
+    for persisted in directory.outermost_persist_paths() {
         // systemd would mount whatever a link leads to, also what the link's owner cannot reach.
-        let is_directory = check(directory, kept)?;
-        Anchor::examine(&directory.own().join(kept)).map_err(directory.failed())?;
+        let is_directory = check(directory, persisted)?;
+        DirHandle::metadata_checked(&directory.local_files().join(persisted))
+            .map_err(directory.error_context())?;
         // SQLite follows a link, and makes its journal beside the real file.
         let place = match is_directory {
-            true => Place::Directory,
-            false if !is_database(kept) => Place::File,
-            false if directory.has_own_directory(kept) => {
-                places.push((database::directory_of(kept), Place::Directory));
-                Place::Link(database::link_target(kept))
+            true => Placeholder::Directory,
+            false if !is_database(persisted) => Placeholder::File,
+            false if directory.has_own_directory(persisted) => {
+                places.push((database::directory_of(persisted), Placeholder::Directory));
+                Placeholder::Link(database::link_target(persisted))
             }
-            false => Place::Link(Path::new(DATABASES).join(kept)),
+            false => Placeholder::Link(Path::new(DATABASE_MOUNT).join(persisted)),
         };
-        places.push((kept.clone(), place));
+        places.push((persisted.clone(), place));
     }
     Ok(places)
 }
 
 /// Makes each path that the server lacks, for `owner`. It gets the files that were there before baton, or else those of the release.
 /// Without any, a name with a dot is that of a file, which only the administrator can write.
-pub(crate) fn provide(
-    directory: &Directory,
+pub(crate) fn create_missing(
+    directory: &GroupDirectory,
     tree: &Path,
     manifest: &Manifest,
     owner: Option<Owner>,
 ) -> Result<(), String> {
     if directory.has_views() {
-        directory.site().and_then(|site| site.restore()).map_err(directory.failed())?;
+        directory.lock().and_then(|locked| locked.repair()).map_err(directory.error_context())?;
     }
-    let provided = directory.persist.iter().try_for_each(|kept| {
-        let provided = provide_one(directory, kept, tree, manifest, owner);
-        provided.map_err(|error| format!("{}: {error}", directory.own().join(kept).display()))
+    let provided = directory.persist.iter().try_for_each(|persisted| {
+        let provided = create_if_missing(directory, persisted, tree, manifest, owner);
+        provided.map_err(|error| {
+            format!("{}: {error}", directory.local_files().join(persisted).display())
+        })
     });
     // A new path may have taken the place of a link, while the previous release still serves.
-    if directory.shown().is_some() && directory.own() == directory.path {
-        directory.link(Linking::Entries).map_err(directory.failed())?;
+    if directory.current_release().is_some() && directory.local_files() == directory.path {
+        directory.ensure_links(LinkMode::Entries).map_err(directory.error_context())?;
     }
     provided
 }
 
-fn provide_one(
-    directory: &Directory,
-    kept: &Path,
+fn create_if_missing(
+    directory: &GroupDirectory,
+    persisted: &Path,
     tree: &Path,
     manifest: &Manifest,
     owner: Option<Owner>,
 ) -> io::Result<()> {
-    let (own, name) = (directory.own(), kept.file_name().unwrap_or_default());
-    let site = directory.has_views().then(|| directory.site()).transpose()?;
-    site.iter().try_for_each(|site| site.make_way(kept))?;
+    let (local, name) = (directory.local_files(), persisted.file_name().unwrap_or_default());
+    let locked = directory.has_views().then(|| directory.lock()).transpose()?;
+    locked.iter().try_for_each(|locked| locked.unlink_ancestor(persisted))?;
     // The service can put a link into each directory that it may write.
-    let parent = Anchor::make(&own)?.descend(kept.parent().unwrap_or(kept))?;
+    let parent = DirHandle::open_or_create(&local)?
+        .follow_or_create(persisted.parent().unwrap_or(persisted))?;
     let is_there = || parent.join(name).symlink_metadata().is_ok();
-    let is_outermost = directory.outermost().any(|it| it == kept);
-    if is_there() || site.map_or(Ok(false), |site| site.bring_back(kept, &parent))? {
+    let is_outermost = directory.outermost_persist_paths().any(|it| it == persisted);
+    if is_there()
+        || locked.map_or(Ok(false), |locked| locked.restore_displaced(persisted, &parent))?
+    {
         return Ok(());
     }
-    if is_database(kept) && parent.join(database::link_target(kept)).is_file() {
-        return step::symlink(database::link_target(kept), &parent.join(name));
+    if is_database(persisted) && parent.join(database::link_target(persisted)).is_file() {
+        return fs_step::symlink(database::link_target(persisted), &parent.join(name));
     }
     // A link of the release would stay on the server for ever, and choose what is mounted.
-    let entry = kept.to_str().and_then(|kept| manifest.get(kept));
-    let is_released = entry.is_some_and(|it| !matches!(it.kind, EntryKind::Symlink { .. }));
-    if is_released || !name.to_string_lossy().contains('.') || is_database(kept) {
+    let entry = persisted.to_str().and_then(|persisted| manifest.get(persisted));
+    let is_in_release =
+        entry.is_some_and(|release_entry| !matches!(release_entry.kind, EntryKind::Symlink { .. }));
+    if is_in_release || !name.to_string_lossy().contains('.') || is_database(persisted) {
         create(
             (&parent, name),
-            kept,
+            persisted,
             tree,
-            if is_released { manifest.entries() } else { &[] },
+            if is_in_release { manifest.entries() } else { &[] },
             owner,
         )?;
     }
-    if is_outermost && is_database(kept) && parent.join(name).is_file() {
-        database::separate(&parent, kept, true)?;
+    if is_outermost && is_database(persisted) && parent.join(name).is_file() {
+        database::move_to_own_directory(&parent, persisted, true)?;
     }
     Ok(())
 }
 
-/// Makes `name` in `parent`, from the entries of a release at `kept`. It appears whole or not at all.
+/// Makes `name` in `parent`, from the entries of a release at `persisted`. It appears whole or not at all.
 pub(super) fn create(
-    (parent, name): (&Anchor, &OsStr),
-    kept: &Path,
+    (parent, name): (&DirHandle, &OsStr),
+    persisted: &Path,
     tree: &Path,
     entries: &[ManifestEntry],
     owner: Option<Owner>,
 ) -> io::Result<()> {
-    parent.clear(STAGING)?;
-    let staging = parent.own(Path::new(STAGING), 0o700)?;
+    parent.remove_all(STAGING)?;
+    let staging = parent.protected_subdir(Path::new(STAGING), 0o700)?;
     let top = staging.join("files");
     let mut made = Vec::new();
     for entry in entries {
-        let Ok(below) = Path::new(entry.path.as_str()).strip_prefix(kept) else { continue };
+        let Ok(below) = Path::new(entry.path.as_str()).strip_prefix(persisted) else { continue };
         let to: PathBuf = top.iter().chain(below).collect();
         match &entry.kind {
             EntryKind::Dir { mode } => make_directory(&to, mode & 0o755 | 0o700)?,
-            EntryKind::Symlink { target } => step::symlink(target, &to)?,
+            EntryKind::Symlink { target } => fs_step::symlink(target, &to)?,
             EntryKind::File { mode, .. } => {
-                step::copy(&tree.join(entry.path.as_str()), &to)?;
+                fs_step::copy(&tree.join(entry.path.as_str()), &to)?;
                 fs::set_permissions(&to, Permissions::from_mode(mode & 0o755 | 0o200))?;
             }
         }
         made.push(to);
     }
     if made.is_empty() {
-        match is_database(kept) {
+        match is_database(persisted) {
             // An empty file is an empty database.
-            true => drop(Access::Private.new_file(&top)?),
+            true => drop(FileAccess::Private.create_new_file(&top)?),
             false => make_directory(&top, 0o755)?,
         }
         made.push(top.clone());
@@ -180,26 +187,28 @@ pub(super) fn create(
         made.iter().rev().try_for_each(|path| lchown(path, Some(user), Some(group)))?;
     }
     staging.sync()?;
-    step::rename(&top, &parent.join(name))?;
-    step::remove_dir(&parent.join(STAGING))
+    fs_step::rename(&top, &parent.join(name))?;
+    fs_step::remove_dir(&parent.join(STAGING))
 }
 
 /// Refuses a path of `persist` that the server lacks. Returns whether it is a directory.
-pub fn check(directory: &Directory, kept: &Path) -> Result<bool, String> {
-    let own = directory.own();
-    let path = own.canonicalize().unwrap_or(own).join(kept);
+pub fn check(directory: &GroupDirectory, persisted: &Path) -> Result<bool, String> {
+    let local = directory.local_files();
+    let path = local.canonicalize().unwrap_or(local).join(persisted);
     let missing =
         |error| format!("{}, which `persist` in node.toml names: {error}", path.display());
     path.metadata().map(|found| found.is_dir()).map_err(missing)
 }
 
 /// Returns those of a release's `files` that its service will not see on this server, because `persist` covers them.
-pub fn hidden(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
-    let own = Directory::new(&unit.directory, &unit.persist).own();
+pub fn hidden_files(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<PathBuf> {
+    let local = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
     let covers = |file: &PathBuf| {
-        unit.persist.iter().any(|kept| file.starts_with(kept) && own.join(kept).exists())
+        unit.persist
+            .iter()
+            .any(|persisted| file.starts_with(persisted) && local.join(persisted).exists())
     };
-    files.filter(|file| covers(file) && own.join(file).symlink_metadata().is_err()).collect()
+    files.filter(|file| covers(file) && local.join(file).symlink_metadata().is_err()).collect()
 }
 
 /// Returns the files below `persist` that the release in `tree` adds or changes, and that differ from the server's own. Blocks.
@@ -208,19 +217,22 @@ pub(crate) fn hidden_changes(
     [old, new]: [&Manifest; 2],
     tree: &Path,
 ) -> Vec<PathBuf> {
-    let own = Directory::new(&unit.directory, &unit.persist).own();
+    let local = GroupDirectory::new(&unit.directory, &unit.persist).local_files();
     let is_hidden = |entry: &&ManifestEntry| {
         let path = Path::new(entry.path.as_str());
         matches!(entry.kind, EntryKind::File { .. })
-            && unit.persist.iter().any(|kept| path.starts_with(kept) && own.join(kept).exists())
+            && unit
+                .persist
+                .iter()
+                .any(|persisted| path.starts_with(persisted) && local.join(persisted).exists())
             && old.get(entry.path.as_str()) != Some(entry)
-            && !have_same_bytes(&own.join(path), &tree.join(path))
+            && !have_same_bytes(&local.join(path), &tree.join(path))
     };
     new.entries().iter().filter(is_hidden).map(|entry| PathBuf::from(entry.path.as_str())).collect()
 }
 
-/// The service may have put a link or a pipe at `own`, so only a regular file of the same size is read.
-fn have_same_bytes(own: &Path, released: &Path) -> bool {
+/// The service may have put a link or a pipe at `local`, so only a regular file of the same size is read.
+fn have_same_bytes(local: &Path, released: &Path) -> bool {
     let size = |path: &Path| {
         path.symlink_metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len())
     };
@@ -236,23 +248,26 @@ fn have_same_bytes(own: &Path, released: &Path) -> bool {
                 .finalize(),
         )
     };
-    size(own) == size(released) && hash(own).is_some_and(|found| Some(found) == hash(released))
+    size(local) == size(released) && hash(local).is_some_and(|found| Some(found) == hash(released))
 }
 
 /// Says how the release's `files` below `persist` can take effect.
-pub fn how_to_unhide(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -> String {
-    let hiding =
-        config.unit.persist.iter().filter(|kept| files.iter().any(|file| file.starts_with(kept)));
-    let (of_group, of_server): (Vec<_>, Vec<_>) =
-        hiding.partition(|kept| config.group_persist.contains(kept));
+pub fn unhide_hint(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -> String {
+    let hiding = config
+        .unit
+        .persist
+        .iter()
+        .filter(|persisted| files.iter().any(|file| file.starts_with(persisted)));
+    let (set_on_group, set_on_server): (Vec<_>, Vec<_>) =
+        hiding.partition(|persisted| config.group_persist.contains(persisted));
     let list = |paths: &[&PathBuf]| {
         Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(",")
     };
     let steps = [
-        (!of_group.is_empty())
-            .then(|| format!("baton group set {group} --unset-persist {}", list(&of_group))),
-        (!of_server.is_empty()).then(|| {
-            format!("take {} out of `persist` in node.toml on each server", list(&of_server))
+        (!set_on_group.is_empty())
+            .then(|| format!("baton group set {group} --unset-persist {}", list(&set_on_group))),
+        (!set_on_server.is_empty()).then(|| {
+            format!("take {} out of `persist` in node.toml on each server", list(&set_on_server))
         }),
     ];
     format!(
@@ -262,7 +277,10 @@ pub fn how_to_unhide(group: &GroupName, config: &GroupConfig, files: &[PathBuf])
 }
 
 /// Returns the directories of this machine that hold the data of a group's users; none if the machine is not the node with this data directory.
-pub fn to_back_up(data_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
-    let unit = config_here(data_dir).and_then(|mut it| it.groups.remove(group)).map(|it| it.unit);
-    unit.map(|it| Directory::new(&it.directory, &it.persist).data_paths()).unwrap_or_default()
+pub fn backup_paths(data_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
+    let unit = local_config(data_dir).and_then(|mut it| it.groups.remove(group)).map(|it| it.unit);
+    unit.map(|unit_config| {
+        GroupDirectory::new(&unit_config.directory, &unit_config.persist).data_paths()
+    })
+    .unwrap_or_default()
 }

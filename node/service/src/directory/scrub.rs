@@ -6,28 +6,28 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use baton_base::id::ChunkHash;
-use baton_host::differences::{Differences, Expected};
+use baton_host::modified_files::{ExpectedContent, ModifiedFiles};
 
-use super::record::Content;
-use super::site::View;
-use super::{Anchor, CURRENT, Directory};
+use super::locked::View;
+use super::record::EntryContent;
+use super::{CURRENT, DirHandle, GroupDirectory};
 
 /// Size of one read.
 const READ_BYTES: u64 = 256 * 1024;
 
-impl Directory {
+impl GroupDirectory {
     /// Hashes the files in service again, and returns those that differ from their record. The next switch
     /// replaces them. Tells `pace` the size of each read. This takes no lock, and so holds up no switch.
-    pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Differences> {
+    pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<ModifiedFiles> {
         let current = self.views.join(CURRENT);
         let name = fs::read_link(&current).unwrap_or_default();
-        let mut differences = Differences::behind_link(self.path.clone(), current, &name);
-        let Some(view) = name.to_str().and_then(View::named) else { return Ok(differences) };
-        let views = Anchor::reach(&self.views)?;
-        let (tree, cache) = (views.below(&name)?, self.draft.hash_cache(&views));
+        let mut differences = ModifiedFiles::behind_link(self.path.clone(), current, &name);
+        let Some(view) = name.to_str().and_then(View::parse) else { return Ok(differences) };
+        let views = DirHandle::open_checked(&self.views)?;
+        let (tree, cache) = (views.open_subdir(&name)?, self.draft.hash_cache(&views));
         let mounts = tree.mount_points()?;
         let mut hash = |path: &Path| {
-            let parent = tree.below(path.parent()?).ok()?;
+            let parent = tree.open_subdir(path.parent()?).ok()?;
             let file = parent.open_file(path.file_name()?).ok()?;
             let found = file.metadata().ok().filter(|found| found.is_file())?;
             cache.read((&found).into(), || read(&file, found.len(), pace)).ok()
@@ -39,15 +39,15 @@ impl Directory {
                 continue;
             }
             match content {
-                Content::File(made) if hash(path) != Some(made) => {
-                    differences.add(path, Expected::Hash(ChunkHash(made.into())));
+                EntryContent::File(expected) if hash(path) != Some(expected) => {
+                    differences.add(path, ExpectedContent::Hash(ChunkHash(expected.into())));
                 }
-                Content::Link(made)
-                    if fs::read_link(tree.join(path)).ok() != Some((&made).into()) =>
+                EntryContent::Link(expected)
+                    if fs::read_link(tree.join(path)).ok() != Some((&expected).into()) =>
                 {
-                    differences.add(path, Expected::Link(made.into()));
+                    differences.add(path, ExpectedContent::Link(expected.into()));
                 }
-                Content::File(_) | Content::Link(_) | Content::Other => {}
+                EntryContent::File(_) | EntryContent::Link(_) | EntryContent::Other => {}
             }
         }
         Ok(differences)

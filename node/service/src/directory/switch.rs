@@ -6,75 +6,87 @@ use std::path::Path;
 
 use baton_base::id::ReleaseId;
 
-use super::anchor::Changes as _;
-use super::site::{Site, View};
-use super::sweep::Moment;
-use super::{CURRENT, Directory, Linking, NEW, step};
+use super::cleanup::CleanupPhase;
+use super::dir_ops::DirOps as _;
+use super::locked::{LockedDirectory, View};
+use super::{CURRENT, GroupDirectory, LinkMode, NEW, fs_step};
 
 /// Views that stay on the disk. A long request or a cron job may still read an earlier one.
 pub(super) const VIEWS_KEPT: usize = 4;
 
 /// File among the views that exists from before a switch until the directory has all its links.
-pub(super) const LINKING: &str = "linking";
+pub(super) const LINKING_MARKER: &str = "linking";
 
-impl Directory {
+impl GroupDirectory {
     /// Shows the files in `tree`, durably and in one step. [`Self::delete_old_later`] should follow.
-    pub(crate) fn show(&self, release: ReleaseId, tree: &Path, linking: Linking) -> io::Result<()> {
-        let site = self.site()?;
-        site.restore()?;
-        if let Err(obstacle) = site.check_switch(tree, linking) {
+    pub(crate) fn publish(
+        &self,
+        release: ReleaseId,
+        tree: &Path,
+        linking: LinkMode,
+    ) -> io::Result<()> {
+        let locked = self.lock()?;
+        locked.repair()?;
+        if let Err(blocker) = locked.check_switch(tree, linking) {
             // The way back from a refused switch must not be refused.
-            let stays = site.current().is_some_and(|it| it.release == release);
-            return if stays { site.link(linking) } else { Err(obstacle) };
+            let is_current = locked.current().is_some_and(|it| it.release == release);
+            return if is_current { locked.ensure_links(linking) } else { Err(blocker) };
         }
-        let view = View { number: site.next_number()?, release };
-        site.warn("the owner or mode does not hold for its data", site.follow_limits());
-        site.take_in_replaced_links(view.number);
-        if !site.has_room() {
-            site.tidy(view, tree, Moment::Before);
+        let view = View { number: locked.next_number()?, release };
+        locked.warn_on_error(
+            "the owner or mode does not hold for its data",
+            locked.propagate_permissions(),
+        );
+        locked.absorb_replaced_links(view.number);
+        if !locked.has_disk_space() {
+            locked.clean_up(view, tree, CleanupPhase::BeforeSwitch);
         }
-        let shown = match site.make_view(view, tree, linking) {
+        let target = match locked.make_view(view, tree, linking) {
             Ok(()) => view,
-            Err(error) => site.earlier_view(release, error)?,
+            Err(error) => locked.fall_back_to_earlier_view(release, error)?,
         };
-        step::write(&site.views.join(LINKING), b"")?;
-        site.point_at(shown)?;
-        site.link(linking)?;
-        site.views.sync()?;
-        site.warn("users' files stay in the hidden directory", site.settle_home(view.number));
-        site.tidy(view, tree, Moment::After);
+        fs_step::write(&locked.views.join(LINKING_MARKER), b"")?;
+        locked.set_current(target)?;
+        locked.ensure_links(linking)?;
+        locked.views.sync()?;
+        locked.warn_on_error(
+            "users' files stay in the hidden directory",
+            locked.move_to_user_data(view.number),
+        );
+        locked.clean_up(view, tree, CleanupPhase::AfterSwitch);
         Ok(())
     }
 
     /// Completes a switch that a crash may have interrupted.
-    pub(crate) fn link(&self, linking: Linking) -> io::Result<()> {
-        let site = self.site()?;
-        site.restore()?;
-        site.link(linking)
+    pub(crate) fn ensure_links(&self, linking: LinkMode) -> io::Result<()> {
+        let locked = self.lock()?;
+        locked.repair()?;
+        locked.ensure_links(linking)
     }
 
     /// Returns whether the view in service is one of `release`, and still exists.
-    pub(crate) fn shows(&self, release: ReleaseId) -> bool {
-        self.shown() == Some(release) && self.views.join(CURRENT).is_dir()
+    pub(crate) fn is_serving(&self, release: ReleaseId) -> bool {
+        self.current_release() == Some(release) && self.views.join(CURRENT).is_dir()
     }
 }
 
-impl Site<'_> {
+impl LockedDirectory<'_> {
     /// Makes the directory lead to the view in service, as far as it does not yet.
-    pub(super) fn link(&self, linking: Linking) -> io::Result<()> {
+    pub(super) fn ensure_links(&self, linking: LinkMode) -> io::Result<()> {
         match linking {
-            Linking::Whole => self.become_link()?,
-            Linking::Entries => self.link_entries(self.views.join(LINKING).exists())?,
+            LinkMode::Whole => self.replace_with_link()?,
+            LinkMode::Entries => self.link_entries(self.views.join(LINKING_MARKER).exists())?,
         }
-        self.views.clear(LINKING)
+        self.views.remove_all(LINKING_MARKER)
     }
 
     /// Returns the last view of a release for which no new one has room. Any other `error` is passed on.
-    fn earlier_view(&self, release: ReleaseId, error: io::Error) -> io::Result<View> {
+    fn fall_back_to_earlier_view(&self, release: ReleaseId, error: io::Error) -> io::Result<View> {
         let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        let is_whole = |view: &View| view.release == release && self.is_complete(*view);
-        let view = self.list()?.into_iter().rfind(|it| is_full && is_whole(it)).ok_or(error)?;
-        self.redate(view)?;
+        let is_usable = |view: &View| view.release == release && self.is_complete(*view);
+        let view =
+            self.list_views()?.into_iter().rfind(|it| is_full && is_usable(it)).ok_or(error)?;
+        self.refresh_mtimes(view)?;
         let path = self.directory.path.display();
         self.note(format!(
             "{path} has no room for a new copy, and shows the release's earlier one"
@@ -82,16 +94,16 @@ impl Site<'_> {
         Ok(view)
     }
 
-    fn point_at(&self, view: View) -> io::Result<()> {
+    fn set_current(&self, view: View) -> io::Result<()> {
         let (new, spare) = (self.views.join(NEW), self.views.join(view.link_name()));
-        self.views.clear(NEW)?;
+        self.views.remove_all(NEW)?;
         // A new link of this length needs a block of the disk, and a second name of the spare one needs none.
         let is_spare = fs::read_link(&spare).is_ok_and(|it| it == Path::new(&view.name()));
-        if !is_spare || step::hard_link(&spare, &new).is_err() {
-            step::symlink(view.name(), &new)?;
+        if !is_spare || fs_step::hard_link(&spare, &new).is_err() {
+            fs_step::symlink(view.name(), &new)?;
         }
-        step::replace(&new, &self.views.join(CURRENT))?;
+        fs_step::replace(&new, &self.views.join(CURRENT))?;
         // A rename does nothing if both names have one inode.
-        self.views.clear(NEW)
+        self.views.remove_all(NEW)
     }
 }

@@ -21,74 +21,85 @@ const PACKETS_MAX: usize = 256;
 const CONNECTIONS_MAX: usize = 4096;
 
 /// Beginnings of requests.
-const METHODS: [&[u8; 4]; 7] = [b"GET ", b"HEAD", b"OPTI", b"POST", b"PUT ", b"PATC", b"DELE"];
+const METHOD_PREFIXES: [&[u8; 4]; 7] =
+    [b"GET ", b"HEAD", b"OPTI", b"POST", b"PUT ", b"PATC", b"DELE"];
 
 /// Headers that a balancer adds to the requests of users, and not to its checks.
-const FORWARDED: [&str; 3] = ["\nx-forwarded-for:", "\nforwarded:", "\nx-real-ip:"];
+const FORWARDING_HEADERS: [&str; 3] = ["\nx-forwarded-for:", "\nforwarded:", "\nx-real-ip:"];
 
 /// Watch over the requests to one address.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(super) struct RequestSniffer {
     socket: Option<Socket>,
     listen: SocketAddr,
     /// Paths that probes and collectors of metrics ask for.
-    routine: Vec<String>,
+    monitoring_paths: Vec<String>,
     /// Sequence number of the last request on each connection.
-    earlier: HashMap<SocketAddr, u32>,
-    last: Option<Instant>,
+    last_sequence: HashMap<SocketAddr, u32>,
+    last_request: Option<Instant>,
 }
 
-impl Requests {
+impl RequestSniffer {
     /// Begins to watch. This needs the capability `CAP_NET_RAW`.
     pub(super) fn watch(listen: SocketAddr, ready_path: Option<String>) -> io::Result<Self> {
         let socket = watch_packets(&filter(listen.port()))?;
-        let routine = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
-        Ok(Self { socket: Some(socket), listen, routine, earlier: HashMap::new(), last: None })
+        let monitoring_paths = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
+        Ok(Self {
+            socket: Some(socket),
+            listen,
+            monitoring_paths,
+            last_sequence: HashMap::new(),
+            last_request: None,
+        })
     }
 
     /// Reads the packets that have come, and returns the time of the last request of a user.
-    pub(super) fn last(&mut self, now: Instant) -> Option<Instant> {
+    pub(super) fn poll(&mut self, now: Instant) -> Option<Instant> {
         let mut buffer = [0; PACKET_BYTES_MAX as usize];
         for _ in 0..PACKETS_MAX {
             let Some(Ok(length)) = self.socket.as_ref().map(|mut it| it.read(&mut buffer)) else {
                 break;
             };
-            if buffer.get(..length).and_then(Segment::of).is_some_and(|it| self.is_of_user(&it)) {
-                self.last = Some(now);
+            if buffer
+                .get(..length)
+                .and_then(TcpSegment::parse)
+                .is_some_and(|it| self.is_user_request(&it))
+            {
+                self.last_request = Some(now);
             }
         }
-        self.last
+        self.last_request
     }
 
     /// A check reads, has no client behind it, and comes on a connection of its own.
-    fn is_of_user(&mut self, segment: &Segment<'_>) -> bool {
+    fn is_user_request(&mut self, segment: &TcpSegment<'_>) -> bool {
         let (to, listen) = (segment.to, self.listen);
-        let is_here =
+        let is_for_service =
             to.port() == listen.port() && (listen.ip().is_unspecified() || listen.ip() == to.ip());
         let head = String::from_utf8_lossy(segment.data);
-        let mut words = head.lines().next().unwrap_or_default().split(' ');
+        let mut parts = head.lines().next().unwrap_or_default().split(' ');
         let (Some(method), Some(path)) =
-            (words.next(), words.next().filter(|it| is_here && it.starts_with('/')))
+            (parts.next(), parts.next().filter(|it| is_for_service && it.starts_with('/')))
         else {
             return false;
         };
-        if self.earlier.len() >= CONNECTIONS_MAX {
-            self.earlier.clear();
+        if self.last_sequence.len() >= CONNECTIONS_MAX {
+            self.last_sequence.clear();
         }
         // A later connection from the same port has quite another number.
-        let earlier = self.earlier.entry(segment.from).or_insert(segment.sequence);
-        let is_kept = (1..1 << 20).contains(&segment.sequence.wrapping_sub(*earlier));
+        let earlier = self.last_sequence.entry(segment.from).or_insert(segment.sequence);
+        let is_keep_alive = (1..1 << 20).contains(&segment.sequence.wrapping_sub(*earlier));
         *earlier = segment.sequence;
-        let small = head.to_ascii_lowercase();
-        FORWARDED.iter().any(|it| small.contains(it))
-            && !self.routine.iter().any(|it| it == path && it != "/")
+        let lowercase = head.to_ascii_lowercase();
+        FORWARDING_HEADERS.iter().any(|it| lowercase.contains(it))
+            && !self.monitoring_paths.iter().any(|it| it == path && it != "/")
             || matches!(method, "POST" | "PUT" | "PATCH" | "DELETE")
-            || is_kept && !self.routine.iter().any(|it| it == path)
+            || is_keep_alive && !self.monitoring_paths.iter().any(|it| it == path)
     }
 }
 
 /// The kernel takes tens of milliseconds to close a packet socket.
-impl Drop for Requests {
+impl Drop for RequestSniffer {
     fn drop(&mut self) {
         let socket = self.socket.take();
         let _ = std::thread::Builder::new().spawn(move || drop(socket));
@@ -96,15 +107,15 @@ impl Drop for Requests {
 }
 
 /// Segment of TCP.
-struct Segment<'a> {
+struct TcpSegment<'a> {
     from: SocketAddr,
     to: SocketAddr,
     sequence: u32,
     data: &'a [u8],
 }
 
-impl<'a> Segment<'a> {
-    fn of(packet: &'a [u8]) -> Option<Self> {
+impl<'a> TcpSegment<'a> {
+    fn parse(packet: &'a [u8]) -> Option<Self> {
         fn at<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
             bytes.get(start..)?.first_chunk().copied()
         }
@@ -159,7 +170,7 @@ fn filter(port: u16) -> Vec<Instruction> {
         step(0x07, 0), // X = the beginning of the data
         step(0x40, 0),
     ];
-    for method in METHODS {
+    for method in METHOD_PREFIXES {
         program.extend([
             equals(u32::from_be_bytes(*method), 0, 1),
             step(0x06, PACKET_BYTES_MAX.into()),
@@ -174,26 +185,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_and_frames_of_a_websocket_are_no_requests_of_users() {
-        let (listen, routine) = ("0.0.0.0:8000".parse().unwrap(), vec!["/ready".to_owned()]);
-        let mut requests =
-            Requests { socket: None, listen, routine, earlier: HashMap::new(), last: None };
-        let mut comes = |port, sequence, data: &str| {
-            let (from, to) = (([10, 0, 0, 1], port).into(), ([10, 0, 0, 2], 8000).into());
-            requests.is_of_user(&Segment { from, to, sequence, data: data.as_bytes() })
+    fn health_checks_and_websocket_frames_are_not_user_requests() {
+        let (listen, monitoring_paths) =
+            ("0.0.0.0:8000".parse().unwrap(), vec!["/ready".to_owned()]);
+        let mut requests = RequestSniffer {
+            socket: None,
+            listen,
+            monitoring_paths,
+            last_sequence: HashMap::new(),
+            last_request: None,
         };
-        assert!(!comes(1, 100, "GET /health HTTP/1.0\r\n\r\n"));
+        let mut is_user_request = |port, sequence, data: &str| {
+            let (from, to) = (([10, 0, 0, 1], port).into(), ([10, 0, 0, 2], 8000).into());
+            requests.is_user_request(&TcpSegment { from, to, sequence, data: data.as_bytes() })
+        };
+        assert!(!is_user_request(1, 100, "GET /health HTTP/1.0\r\n\r\n"));
         assert!(
-            !comes(1, 100, "GET /health HTTP/1.0\r\n\r\n"),
+            !is_user_request(1, 100, "GET /health HTTP/1.0\r\n\r\n"),
             "the same packet on another interface"
         );
         assert!(
-            !comes(2, 100, "GET /ready HTTP/1.1\r\n\r\n")
-                && !comes(2, 150, "GET /ready HTTP/1.1\r\n\r\n")
+            !is_user_request(2, 100, "GET /ready HTTP/1.1\r\n\r\n")
+                && !is_user_request(2, 150, "GET /ready HTTP/1.1\r\n\r\n")
         );
-        assert!(!comes(2, 200, "GET \x01\x02"));
-        assert!(comes(1, 150, "GET /cart HTTP/1.1\r\n\r\n"));
-        assert!(comes(3, 100, "POST /cart HTTP/1.1\r\n\r\n"));
-        assert!(comes(4, 100, "GET / HTTP/1.1\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n"));
+        assert!(!is_user_request(2, 200, "GET \x01\x02"));
+        assert!(is_user_request(1, 150, "GET /cart HTTP/1.1\r\n\r\n"));
+        assert!(is_user_request(3, 100, "POST /cart HTTP/1.1\r\n\r\n"));
+        assert!(is_user_request(4, 100, "GET / HTTP/1.1\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n"));
     }
 }

@@ -11,16 +11,16 @@ use baton_rollout::agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Service;
+use super::InstanceTask;
 use crate::agent_check::AgentState;
 use crate::drain;
 use crate::supervisor::Supervisor;
 use baton_host::config::Hook;
 
-impl<S: Supervisor> Service<S> {
+impl<S: Supervisor> InstanceTask<S> {
     /// Tells the balancer the new state. `Up` waits for the first successful probe: a daemon that has just
     /// started, perhaps together with its machine, does not know yet whether the service works.
-    pub(super) fn tell_balancer(&self) {
+    pub(super) fn publish_state(&self) {
         let Some(balance) = self.balance.clone() else { return };
         let drains = balance == BalancerInstruction::Drain;
         let state = match balance {
@@ -31,8 +31,8 @@ impl<S: Supervisor> Service<S> {
             BalancerInstruction::Idle => AgentState::Idle,
             BalancerInstruction::Down { reason } => AgentState::Down { reason },
         };
-        if let Some(agent_check) = &self.setup.agent_check {
-            agent_check.set(self.setup.launcher.balanced_as(), state);
+        if let Some(agent_check) = &self.context.agent_check {
+            agent_check.set(self.context.launcher.balancer_name(), state);
         }
         if drains {
             failpoint::reach(Failpoint::Draining);
@@ -40,15 +40,15 @@ impl<S: Supervisor> Service<S> {
     }
 
     /// Tells the balancer which release runs, so that it can ask the right instance for the files of a page.
-    pub(super) fn tell_release(&self) {
+    pub(super) fn publish_release(&self) {
         if let Some((agent_check, running)) =
-            self.setup.agent_check.as_ref().zip(self.running.as_ref())
+            self.context.agent_check.as_ref().zip(self.running.as_ref())
         {
-            agent_check.set_release(self.setup.launcher.balanced_as(), running.release);
+            agent_check.set_release(self.context.launcher.balancer_name(), running.release);
         }
     }
 
-    pub(super) async fn count(&mut self) {
+    pub(super) async fn count_connections(&mut self) {
         let clients = self.clients(drain::established).await;
         if let (Some(clients), Some(arrivals)) = (clients, &mut self.arrivals) {
             if let Some((listen, running)) =
@@ -57,7 +57,7 @@ impl<S: Supervisor> Service<S> {
                 arrivals.watch(listen, running.spec.ready.probe.path());
             }
             let count = arrivals.count(Instant::now(), &clients);
-            self.tell(ServiceEvent::Connections(count)).await;
+            self.report(ServiceEvent::Connections(count)).await;
         }
     }
 
@@ -68,11 +68,11 @@ impl<S: Supervisor> Service<S> {
     ) -> Option<Vec<SocketAddr>> {
         let running = self.running.as_ref()?;
         let listen = running.listen?;
-        let counted = match running.isolated() {
+        let counted = match running.isolated_container() {
             // The server only forwards the packets, and has no sockets for them.
             Some(container) => {
                 let (process, port) =
-                    (container.process().await?, container.config.port_inside(listen.port()));
+                    (container.pid().await?, container.config.container_port(listen.port()));
                 spawn_blocking(move || drain::established_in(process, port)).await
             }
             None => spawn_blocking(move || count(listen)).await,
@@ -89,20 +89,20 @@ impl<S: Supervisor> Service<S> {
     /// Drains and stops the service because the machine shuts down.
     pub(super) async fn shut_down(&mut self) {
         let Some(running) = &self.running else { return };
-        let (group, agent_check) = (&self.setup.group, self.setup.agent_check.as_ref());
+        let (group, agent_check) = (&self.context.group, self.context.agent_check.as_ref());
         tracing::info!(%group, "the machine shuts down: draining and stopping the service");
         let mut steps = ShutdownDrain::new(&running.spec.drain, agent_check.is_some());
         loop {
             let input = match steps.step() {
                 ShutdownStep::Withdraw => {
-                    self.tell(ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown))).await;
-                    agent_check.inspect(|it| {
-                        it.set(self.setup.launcher.balanced_as(), AgentState::DownDrain)
+                    self.report(ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown))).await;
+                    agent_check.inspect(|agent| {
+                        agent.set(self.context.launcher.balancer_name(), AgentState::DownDrain)
                     });
                     Input::Withdrawn
                 }
                 ShutdownStep::RunHook { timeout: within } => {
-                    let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
+                    let hook = self.context.hooks.run(Hook::BeforeDrain, Some(running));
                     timeout(within, hook).await.map_or(Input::Timeout, |_| Input::HookEnded)
                 }
                 ShutdownStep::Wait(time) => {
@@ -110,7 +110,7 @@ impl<S: Supervisor> Service<S> {
                     Input::Timeout
                 }
                 ShutdownStep::Count { timeout: within } => {
-                    match timeout(within, self.clients(drain::unanswered)).await {
+                    match timeout(within, self.clients(drain::awaiting_response)).await {
                         Ok(clients) => Input::Counted(clients.map(|it| it.len())),
                         Err(_) => Input::Timeout,
                     }

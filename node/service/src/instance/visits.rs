@@ -8,59 +8,64 @@ use baton_spec::http_probe::HttpProbeOptions;
 use baton_spec::service::ReadinessProbe;
 use hyper::Uri;
 
-use super::Service;
-use crate::kind::Start;
+use super::InstanceTask;
+use crate::kind::StartMethod;
 use crate::launch::Launch;
 use crate::supervisor::Supervisor;
 use crate::systemd::journal;
-use crate::visit::Visitor;
+use crate::visit::VisitClient;
 use crate::{excerpt, logs};
-use baton_api::wall_clock::since_1970;
+use baton_api::wall_clock::unix_time;
 
 /// Lines of the service that are quoted with a page that fails.
-const LINES: usize = 6;
+const QUOTED_LINES: usize = 6;
 
 /// Time that a service gets to write them.
-const WRITES_WITHIN: Duration = Duration::from_millis(200);
+const LOG_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
-impl<S: Supervisor> Service<S> {
+impl<S: Supervisor> InstanceTask<S> {
     /// Visits the service in the background. Without a way to it, the visit is empty.
-    pub(super) fn start_visit(&self, order: VisitRequest) {
-        let launcher = &self.setup.launcher;
+    pub(super) fn start_visit(&self, request: VisitRequest) {
+        let launcher = &self.context.launcher;
         let port = launcher.port(self.audience());
-        let way = self.running.as_ref().and_then(|it| way_to(it, port, &order));
-        let needs_user = way.as_ref().is_some_and(|(_, question)| question.socket.is_some());
+        let target = self.running.as_ref().and_then(|it| visit_target(it, port, &request));
+        let needs_user = target.as_ref().is_some_and(|(_, options)| options.socket.is_some());
         let user = needs_user.then(|| self.supervisor.process_user().ok()).flatten().flatten();
-        let unit = (launcher.kind.start() != Start::Shim)
-            .then(|| launcher.config.unit_of(launcher.slot).name);
-        let (dir, secrets) = (self.setup.dir.clone(), launcher.secrets.clone());
-        self.tell_later(async move {
-            let (mut tour, began) = (VisitResult::default(), since_1970());
-            if let Some((authority, question)) = way {
-                let visitor =
-                    Visitor { authority, question, site: order.site, user, within: order.timeout };
-                tour.stops = visitor.visit(&order.pages).await;
+        let unit = (launcher.kind.start_method() != StartMethod::Shim)
+            .then(|| launcher.config.slot_unit(launcher.slot).name);
+        let (dir, secrets) = (self.context.dir.clone(), launcher.secrets.clone());
+        self.report_when_done(async move {
+            let (mut tour, started_at) = (VisitResult::default(), unix_time());
+            if let Some((authority, options)) = target {
+                let visitor = VisitClient {
+                    authority,
+                    options,
+                    site: request.site,
+                    user,
+                    timeout: request.timeout,
+                };
+                tour.stops = visitor.visit(&request.pages).await;
             }
             if !tour.broken_pages().is_empty() {
-                tokio::time::sleep(WRITES_WITHIN).await;
+                tokio::time::sleep(LOG_FLUSH_DELAY).await;
                 let read = tokio::task::spawn_blocking(move || match unit {
-                    Some(unit) => journal::lines_since(&unit, began),
-                    None => logs::tail(&dir, excerpt::READ_MAX).unwrap_or_default(),
+                    Some(unit) => journal::lines_since(&unit, started_at),
+                    None => logs::tail(&dir, excerpt::INPUT_LINES_MAX).unwrap_or_default(),
                 });
-                let lines = secrets.hide(&read.await.unwrap_or_default().join("\n"));
-                tour.output = excerpt::of_request(&lines, LINES).join("\n");
+                let lines = secrets.redact(&read.await.unwrap_or_default().join("\n"));
+                tour.output = excerpt::extract_for_request(&lines, QUOTED_LINES).join("\n");
             }
-            ServiceEvent::Visited(order.number, tour)
+            ServiceEvent::Visited(request.number, tour)
         });
     }
 }
 
 /// Returns the host and port at which an instance gets the requests of users, and how it is asked there. That is the way of its
 /// probe, unless a balancer is known to send to another port.
-fn way_to(
+fn visit_target(
     launch: &Launch,
     port: Option<String>,
-    order: &VisitRequest,
+    request: &VisitRequest,
 ) -> Option<(String, HttpProbeOptions)> {
     let ready = &launch.spec.ready;
     let probed = match &ready.probe {
@@ -68,26 +73,28 @@ fn way_to(
         ReadinessProbe::Tcp(address) => address.parse().ok(),
         ReadinessProbe::Command(_) | ReadinessProbe::Grpc(_) | ReadinessProbe::Nothing(()) => None,
     };
-    let mut question = ready.question.clone();
-    let is_elsewhere = |port: &String| {
+    let mut options = ready.question.clone();
+    let differs_from_probe = |port: &String| {
         probed.as_ref().and_then(|it| it.port_u16()) != port.parse().ok()
             && launch.kind.has_process()
-            && question.socket.is_none()
+            && options.socket.is_none()
     };
     let is_http = matches!(ready.probe, ReadinessProbe::Http(_));
-    let authority = match port.filter(|it| !is_http || (order.site.is_some() && is_elsewhere(it))) {
+    let authority = match port
+        .filter(|candidate| !is_http || (request.site.is_some() && differs_from_probe(candidate)))
+    {
         Some(port) => {
-            question.has_tls = false;
+            options.has_tls = false;
             format!("{}:{port}", probed.as_ref().map_or("127.0.0.1", |it| it.host()))
         }
         None => probed?.to_string(),
     };
-    if let Some(site) = &order.site {
+    if let Some(site) = &request.site {
         let scheme = if site.is_https { "https" } else { "http" };
-        question.headers.entry("x-forwarded-proto".to_owned()).or_insert(scheme.to_owned());
+        options.headers.entry("x-forwarded-proto".to_owned()).or_insert(scheme.to_owned());
         if let Some(host) = &site.host {
-            question.headers.entry("host".to_owned()).or_insert(host.clone());
+            options.headers.entry("host".to_owned()).or_insert(host.clone());
         }
     }
-    Some((authority, question))
+    Some((authority, options))
 }

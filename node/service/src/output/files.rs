@@ -6,47 +6,50 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{LINE_BYTES_MAX, LINES_MAX, PAGE_BYTES_MAX, Page};
+use super::{LINE_BYTES_MAX, LINES_MAX, PAGE_BYTES_MAX, PageBuilder};
 use crate::logs::{self, LOG_FILE, LOG_FILE_OLD};
 use baton_api::output::OutputPage;
 
 /// Inode of a file, and the bytes of it that were read.
-type Place = (u64, u64);
+type FilePosition = (u64, u64);
 
-pub(super) fn read(directories: &[PathBuf], mut page: Page<'_>) -> io::Result<OutputPage> {
+pub(super) fn read(directories: &[PathBuf], mut page: PageBuilder<'_>) -> io::Result<OutputPage> {
     let after = page.query.after.as_deref();
-    let mut places: BTreeMap<String, Place> =
+    let mut positions: BTreeMap<String, FilePosition> =
         after.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
     let files = Vec::from_iter(
-        directories.iter().filter_map(|it| Some((it, File::open(it.join(LOG_FILE)).ok()?))),
+        directories
+            .iter()
+            .filter_map(|directory| Some((directory, File::open(directory.join(LOG_FILE)).ok()?))),
     );
     for (left, (directory, file)) in (1..=files.len()).rev().zip(files) {
         let source = directory.file_name().unwrap_or_default().to_string_lossy();
-        let (present, place) = (file.metadata()?, places.entry(source.to_string()).or_default());
+        let (current, position) =
+            (file.metadata()?, positions.entry(source.to_string()).or_default());
         if after.is_some() {
-            follow(directory, file, place, &source, &mut page)?;
+            follow(directory, file, position, &source, &mut page)?;
             continue;
         }
-        *place = (present.ino(), present.len());
+        *position = (current.ino(), current.len());
         // Without times, each file gets its share of the page.
-        let share = |used: usize, most: usize| used + most.saturating_sub(used) / left;
+        let share = |used: usize, limit: usize| used + limit.saturating_sub(used) / left;
         let (lines, bytes) =
-            (share(page.lines.len(), page.wanted()), share(page.bytes, PAGE_BYTES_MAX));
+            (share(page.lines.len(), page.line_limit()), share(page.bytes, PAGE_BYTES_MAX));
         for line in logs::tail(directory, LINES_MAX as usize)?.iter().rev() {
             if page.lines.len() >= lines || page.bytes >= bytes {
                 break;
             }
-            page.offer(None, &source, line.as_bytes());
+            page.push_if_matching(None, &source, line.as_bytes());
         }
     }
-    let partial = after.is_some() && (page.has_all() || page.is_full());
+    let partial = after.is_some() && (page.has_enough_lines() || page.is_full());
     if after.is_none() {
         page.lines.reverse();
     }
     Ok(OutputPage {
         lines: page.lines,
         first: String::new(),
-        last: serde_json::to_string(&places)?,
+        last: serde_json::to_string(&positions)?,
         partial,
     })
 }
@@ -54,43 +57,43 @@ pub(super) fn read(directories: &[PathBuf], mut page: Page<'_>) -> io::Result<Ou
 /// Adds the lines after a place, also if the shim has begun a new file meanwhile.
 fn follow(
     directory: &Path,
-    present: File,
-    place: &mut Place,
+    current: File,
+    position: &mut FilePosition,
     source: &str,
-    page: &mut Page<'_>,
+    page: &mut PageBuilder<'_>,
 ) -> io::Result<()> {
-    let inode = present.metadata()?.ino();
-    if place.0 != inode {
+    let inode = current.metadata()?.ino();
+    if position.0 != inode {
         let old = File::open(directory.join(LOG_FILE_OLD))
             .ok()
-            .filter(|it| it.metadata().is_ok_and(|it| it.ino() == place.0));
+            .filter(|file| file.metadata().is_ok_and(|it| it.ino() == position.0));
         if let Some(old) = old
-            && !read_on(old, &mut place.1, source, page)?
+            && !read_from(old, &mut position.1, source, page)?
         {
             return Ok(());
         }
-        *place = (inode, 0);
+        *position = (inode, 0);
     }
-    read_on(present, &mut place.1, source, page).map(drop)
+    read_from(current, &mut position.1, source, page).map(drop)
 }
 
 /// Adds the whole lines from `offset` on. Returns whether the page had room for all.
-fn read_on(
+fn read_from(
     mut file: File,
     offset: &mut u64,
     source: &str,
-    page: &mut Page<'_>,
+    page: &mut PageBuilder<'_>,
 ) -> io::Result<bool> {
     file.seek(SeekFrom::Start(*offset))?;
     let mut file = BufReader::new(file);
-    while !page.has_all() && !page.is_full() {
+    while !page.has_enough_lines() && !page.is_full() {
         let mut line = Vec::new();
         let bytes = (&mut file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
         if line.pop_if(|it| *it == b'\n').is_none() && bytes < LINE_BYTES_MAX {
             return Ok(true);
         }
         *offset += bytes as u64;
-        page.offer(None, source, &line);
+        page.push_if_matching(None, source, &line);
     }
     Ok(false)
 }
@@ -103,12 +106,13 @@ mod tests {
     use baton_api::output::OutputQuery;
 
     #[test]
-    fn no_line_is_lost_or_split_when_the_shim_begins_a_new_file() {
+    fn rotation_neither_loses_nor_splits_lines() {
         let directory = tempfile::tempdir().unwrap();
         let (file, mut query) =
             (directory.path().join(LOG_FILE), OutputQuery { lines: Some(2), ..Default::default() });
         let mut next = || {
-            let page = read(&[directory.path().to_owned()], Page::new(&query).unwrap()).unwrap();
+            let page =
+                read(&[directory.path().to_owned()], PageBuilder::new(&query).unwrap()).unwrap();
             query.after = Some(page.last);
             String::from_iter(page.lines.into_iter().map(|it| it.text + " "))
         };

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use baton_base::id::GroupName;
 use serde_json::Value;
 
-use super::{BUILD, NGINX, Page, unit_of_builds, unit_of_nginx};
+use super::{BUILD_SOURCE, NGINX_SOURCE, PageBuilder, build_log_unit, nginx_log_unit};
 use crate::systemd::task;
 use baton_api::output::OutputPage;
 
 /// Time after which a search ends its page.
-const SEARCHED_FOR: Duration = Duration::from_secs(2);
+const SEARCH_DURATION: Duration = Duration::from_secs(2);
 
 /// Time limit of `journalctl`, as `timeout` takes it.
-const ENDS_WITHIN: &str = "6s";
+const JOURNALCTL_TIMEOUT: &str = "6s";
 
 /// Size of an entry as JSON. A larger one is skipped.
 const ENTRY_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -23,10 +23,14 @@ const ENTRY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Exit code of `timeout` if the time is over.
 const TIMED_OUT: i32 = 124;
 
-pub(super) fn read(group: &GroupName, units: &[String], page: Page<'_>) -> io::Result<OutputPage> {
+pub(super) fn read(
+    group: &GroupName,
+    units: &[String],
+    page: PageBuilder<'_>,
+) -> io::Result<OutputPage> {
     let mut command = Command::new("timeout");
     command.args([
-        ENDS_WITHIN,
+        JOURNALCTL_TIMEOUT,
         "journalctl",
         "--quiet",
         "--all",
@@ -36,7 +40,7 @@ pub(super) fn read(group: &GroupName, units: &[String], page: Page<'_>) -> io::R
     command.args(units.iter().map(|it| format!("--unit={it}")));
     command.args(page.query.after.is_none().then_some("--reverse"));
     // Not --after-cursor: some versions skip another entry if that of the cursor is gone.
-    command.args(start(&page).map(|it| format!("--cursor={it}")));
+    command.args(start_cursor(&page).map(|it| format!("--cursor={it}")));
     let mut running =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     // `journalctl` ends when its output is closed.
@@ -49,7 +53,7 @@ pub(super) fn read(group: &GroupName, units: &[String], page: Page<'_>) -> io::R
     }
 }
 
-fn start<'a>(page: &Page<'a>) -> Option<&'a str> {
+fn start_cursor<'a>(page: &PageBuilder<'a>) -> Option<&'a str> {
     page.query.after.as_deref().or(page.query.before.as_deref()).filter(|it| !it.is_empty())
 }
 
@@ -57,9 +61,10 @@ fn start<'a>(page: &Page<'a>) -> Option<&'a str> {
 fn fill(
     mut entries: impl BufRead,
     group: &GroupName,
-    mut page: Page<'_>,
+    mut page: PageBuilder<'_>,
 ) -> io::Result<OutputPage> {
-    let (start, is_forward, begun) = (start(&page), page.query.after.is_some(), Instant::now());
+    let (start, is_forward, started) =
+        (start_cursor(&page), page.query.after.is_some(), Instant::now());
     let since = page.query.since.unwrap_or_default().saturating_mul(1_000_000);
     let (mut near, mut far, mut partial) = (None, start.unwrap_or_default().to_owned(), false);
     let mut line = Vec::new();
@@ -71,15 +76,15 @@ fn fill(
         near.get_or_insert_with(|| cursor.to_owned());
         let time = entry["__REALTIME_TIMESTAMP"].as_str().and_then(|it| it.parse().ok());
         let is_too_old = time.is_some_and(|it: u64| it < since);
-        if page.has_all() || (is_too_old && !is_forward) {
+        if page.has_enough_lines() || (is_too_old && !is_forward) {
             partial = is_forward;
             break;
         }
         if let Some(source) = source(&entry, group).filter(|_| !is_too_old) {
-            page.offer(time, &source, &message(&entry["MESSAGE"]));
+            page.push_if_matching(time, &source, &message(&entry["MESSAGE"]));
         }
         cursor.clone_into(&mut far);
-        partial = page.is_full() || begun.elapsed() >= SEARCHED_FOR;
+        partial = page.is_full() || started.elapsed() >= SEARCH_DURATION;
     }
     let (mut lines, near) = (page.lines, near.unwrap_or_else(|| far.clone()));
     if !is_forward {
@@ -91,18 +96,18 @@ fn fill(
 
 /// Returns the short name of the unit that an entry is from, or that a message of systemd is about; `None` if it is not to be shown.
 fn source(entry: &Value, group: &GroupName) -> Option<String> {
-    if entry["OBJECT_SYSTEMD_UNIT"] == unit_of_nginx(group) {
-        return Some(NGINX.to_owned());
+    if entry["OBJECT_SYSTEMD_UNIT"] == nginx_log_unit(group) {
+        return Some(NGINX_SOURCE.to_owned());
     }
     let own = entry["_SYSTEMD_UNIT"].as_str().filter(|it| *it != "init.scope");
     let unit = own.or(entry["UNIT"].as_str()).unwrap_or_default();
     // systemd would add three lines to each run.
     let is_routine = own.is_none() && entry["PRIORITY"] == "6";
-    if let Some((of, title)) = task::title_of(unit) {
-        return (of == group.as_str() && !is_routine).then_some(title);
+    if let Some((unit_group, title)) = task::parse_unit_name(unit) {
+        return (unit_group == group.as_str() && !is_routine).then_some(title);
     }
-    if unit == unit_of_builds(group) {
-        return own.map(|_| BUILD.to_owned());
+    if unit == build_log_unit(group) {
+        return own.map(|_| BUILD_SOURCE.to_owned());
     }
     let unit = unit.strip_suffix(".service").unwrap_or(unit);
     Some(unit.strip_prefix("baton-").unwrap_or(unit).to_owned())
@@ -127,8 +132,8 @@ mod tests {
 
     /// Reads a journal whose entry `n` is from second `n`.
     fn page(messages: &[Value], query: &OutputQuery) -> OutputPage {
-        let page = Page::new(query).unwrap();
-        let from = start(&page).map(|it| it.parse::<usize>().unwrap());
+        let page = PageBuilder::new(query).unwrap();
+        let from = start_cursor(&page).map(|it| it.parse::<usize>().unwrap());
         let numbers = match query.after {
             Some(_) => Vec::from_iter(from.unwrap_or(0)..messages.len()),
             None => Vec::from_iter((0..from.map_or(messages.len(), |it| it + 1)).rev()),
@@ -147,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_in_both_directions_have_each_line_once() {
+    fn paging_in_either_direction_returns_each_line_once() {
         let all = Vec::from_iter((0..3000).map(|n| format!("{n:0100}")));
         let journal = Vec::from_iter(all.iter().map(|it| json!(it)));
         for is_forward in [false, true] {
@@ -172,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_jobs_and_builds_have_their_names_and_those_of_other_groups_stay_out() {
+    fn tasks_jobs_and_builds_are_labeled_and_other_groups_hidden() {
         let of = |unit| {
             source(
                 &json!({"_SYSTEMD_UNIT": format!("baton-{unit}.service")}),
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_knows_letters_beyond_ascii() {
+    fn pattern_matches_non_ascii_letters() {
         for pattern in ["größe überschritten", r"^\w+ \w+$", "Ü.ER"] {
             let query = OutputQuery { grep: Some(pattern.to_owned()), ..Default::default() };
             assert_eq!(page(&[json!("GRÖßE ÜBERSCHRITTEN")], &query).lines.len(), 1, "{pattern}");
@@ -194,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_matching_lines_are_found_and_followed_from_the_end_of_the_journal() {
+    fn grep_finds_last_matches_and_follows_from_the_end() {
         let mut journal = vec![
             json!("Error 0"),
             json!(b"\x1b[31mERROR\x1b[0m 1"),

@@ -7,25 +7,25 @@ use baton_base::id::GroupName;
 use baton_rollout::slot::Slot;
 use regex::{Regex, RegexBuilder};
 
-use super::kind::{Init, ServiceKind, Start};
+use super::kind::{InitSystem, ServiceKind, StartMethod};
 use super::launch::state_dir;
 use super::supervisor::shim_workers;
 use super::systemd::task;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
-use baton_api::text::without_colors;
+use baton_api::text::strip_ansi_codes;
 use baton_host::config::{Config, GroupConfig};
 
 /// Lines that one request may ask for.
 pub const LINES_MAX: u32 = 10_000;
 
 /// Lines for a request that names no number.
-pub const USUAL_LINES: u32 = 50;
+pub const DEFAULT_LINES: u32 = 50;
 
 /// Source of the lines of a build.
-const BUILD: &str = "build";
+const BUILD_SOURCE: &str = "build";
 
 /// Source of the lines of nginx.
-const NGINX: &str = "nginx";
+const NGINX_SOURCE: &str = "nginx";
 
 /// Size at which a page ends. It shares a connection with the messages about permits.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
@@ -46,25 +46,30 @@ const LINE_OVERHEAD: usize = 100;
 ///
 /// # Errors
 /// Its pattern is wrong, or it is too long.
-pub fn check(query: &OutputQuery) -> Result<(), String> {
-    Page::new(query).map(drop)
+pub fn validate(query: &OutputQuery) -> Result<(), String> {
+    PageBuilder::new(query).map(drop)
 }
 
 /// Reads a page. A server outside the group may have built for it. Blocks.
 pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<OutputPage, String> {
-    let (page, settings) = (Page::new(query)?, config.groups.get(group));
-    match settings.and_then(|it| ServiceKind::of(it, Init::here())).map(ServiceKind::start) {
-        Some(Start::Shim) => {
-            let mut directories = shim_workers::directories(&config.run_dir, group);
+    let (page, settings) = (PageBuilder::new(query)?, config.groups.get(group));
+    match settings
+        .and_then(|it| ServiceKind::from_config(it, InitSystem::detect()))
+        .map(ServiceKind::start_method)
+    {
+        Some(StartMethod::Shim) => {
+            let mut directories = shim_workers::worker_dirs(&config.run_dir, group);
             directories
                 .extend(Slot::BOTH.map(|slot| state_dir(&config.run_dir, &slot.with_name(group))));
             files::read(&directories, page)
                 .map_err(|error| format!("the output cannot be read: {error}"))
         }
-        _ if settings.is_none() && Init::here() != Init::Systemd => Ok(OutputPage::default()),
+        _ if settings.is_none() && InitSystem::detect() != InitSystem::Systemd => {
+            Ok(OutputPage::default())
+        }
         _ => journal::read(
             group,
-            &[units(group, settings), vec![unit_of_nginx(group)]].concat(),
+            &[units(group, settings), vec![nginx_log_unit(group)]].concat(),
             page,
         )
         .map_err(|error| format!("journalctl: {error}")),
@@ -72,11 +77,14 @@ pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<O
 }
 
 /// Returns the last lines of a group in the journal, the oldest first. Blocks.
-pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, most: usize) -> Vec<String> {
+pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, max_lines: usize) -> Vec<String> {
     let (units, mut lines, mut before) = (units(group, Some(settings)), Vec::new(), None);
-    while let Some(missing) = most.checked_sub(lines.len()).and_then(|it| u32::try_from(it).ok()) {
+    while let Some(missing) =
+        max_lines.checked_sub(lines.len()).and_then(|it| u32::try_from(it).ok())
+    {
         let query = OutputQuery { lines: Some(missing), before, ..OutputQuery::default() };
-        let page = Page::new(&query).ok().and_then(|it| journal::read(group, &units, it).ok());
+        let page =
+            PageBuilder::new(&query).ok().and_then(|it| journal::read(group, &units, it).ok());
         let Some(page) = page.filter(|it| !it.lines.is_empty()) else { break };
         lines.splice(..0, page.lines.iter().map(|it| format!("{}{}", label(it), it.text)));
         if !page.partial {
@@ -89,34 +97,35 @@ pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, most: usize) -> Ve
 
 /// Returns the words that stand before a line of a task, a job or a build where the service's own lines have none.
 pub fn label(line: &OutputLine) -> String {
-    let is_beside = matches!(line.source.as_str(), BUILD | NGINX) || line.source.contains(' ');
-    if is_beside { format!("{}: ", line.source) } else { String::new() }
+    let has_label =
+        matches!(line.source.as_str(), BUILD_SOURCE | NGINX_SOURCE) || line.source.contains(' ');
+    if has_label { format!("{}: ", line.source) } else { String::new() }
 }
 
 /// Returns the unit under which the journal has the output of a group's builds.
-pub fn unit_of_builds(group: &GroupName) -> String {
+pub fn build_log_unit(group: &GroupName) -> String {
     format!("baton-build-output@{group}.service")
 }
 
 /// Returns the unit under which the journal has nginx's errors for a group.
-pub fn unit_of_nginx(group: &GroupName) -> String {
+pub fn nginx_log_unit(group: &GroupName) -> String {
     format!("baton-nginx-errors@{group}.service")
 }
 
 fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {
     let own = settings.into_iter().flat_map(GroupConfig::unit_patterns);
-    own.chain(task::patterns(group)).chain([unit_of_builds(group)]).collect()
+    own.chain(task::patterns(group)).chain([build_log_unit(group)]).collect()
 }
 
 /// Page that is being filled.
-struct Page<'a> {
+struct PageBuilder<'a> {
     query: &'a OutputQuery,
     pattern: Option<Regex>,
     lines: Vec<OutputLine>,
     bytes: usize,
 }
 
-impl<'a> Page<'a> {
+impl<'a> PageBuilder<'a> {
     fn new(query: &'a OutputQuery) -> Result<Self, String> {
         if [&query.grep, &query.before, &query.after]
             .into_iter()
@@ -130,15 +139,15 @@ impl<'a> Page<'a> {
             let ignores_case = !text.chars().any(char::is_uppercase);
             let built = RegexBuilder::new(text).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build();
             // The lines before the last one draw the place of the mistake.
-            let built = built.map_err(|it| it.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
+            let built = built.map_err(|error| error.to_string().rsplit("error: ").next().unwrap_or_default().to_owned());
             built.map_err(|error| format!("{text:?} is no regular expression: {error}. To find a sign such as ( or [, write \\ before it"))
         });
         Ok(Self { query, pattern: pattern.transpose()?, lines: Vec::new(), bytes: 0 })
     }
 
     /// Adds a line if it is wanted.
-    fn offer(&mut self, time_micros: Option<u64>, source: &str, text: &[u8]) {
-        let mut text = without_colors(&String::from_utf8_lossy(text));
+    fn push_if_matching(&mut self, time_micros: Option<u64>, source: &str, text: &[u8]) {
+        let mut text = strip_ansi_codes(&String::from_utf8_lossy(text));
         if text.len() > LINE_BYTES_MAX {
             text = baton_base::text::shorten(&text, LINE_BYTES_MAX);
         }
@@ -148,12 +157,12 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn wanted(&self) -> usize {
-        self.query.lines.unwrap_or(USUAL_LINES).min(LINES_MAX) as usize
+    fn line_limit(&self) -> usize {
+        self.query.lines.unwrap_or(DEFAULT_LINES).min(LINES_MAX) as usize
     }
 
-    fn has_all(&self) -> bool {
-        self.lines.len() >= self.wanted()
+    fn has_enough_lines(&self) -> bool {
+        self.lines.len() >= self.line_limit()
     }
 
     fn is_full(&self) -> bool {

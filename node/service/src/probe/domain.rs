@@ -9,38 +9,38 @@ use baton_rollout::agent::service::ProbeFailure;
 use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::probe;
-use crate::secrets::Secrets;
+use crate::secrets::SecretRedactor;
 
 /// Probes of one instance. Clones share what they have learned.
 #[derive(Clone, Default)]
-pub(crate) struct Prober {
+pub(crate) struct DomainProber {
     /// Whether the service has rejected its own address, and not the domain. Django logs, and may mail, each request for another name.
     needs_domain: Arc<AtomicBool>,
 }
 
-impl Prober {
+impl DomainProber {
     /// Like [`probe`]. If the service rejects a probe without `host`, asks as the site of the `domain` does for its users.
-    pub(crate) async fn ask(
+    pub(crate) async fn probe(
         &self,
         ready: &Readiness,
         domain: Option<String>,
-        (tree, user, secrets): (&Path, Option<ProcessUser>, &Secrets),
+        (tree, user, secrets): (&Path, Option<ProcessUser>, &SecretRedactor),
     ) -> Result<(), ProbeFailure> {
         let Some((public, domain)) =
-            domain.and_then(|domain| Some((under_domain(ready, &domain)?, domain)))
+            domain.and_then(|domain| Some((with_domain(ready, &domain)?, domain)))
         else {
             return probe(ready, tree, user, secrets).await;
         };
         if !self.needs_domain.load(Ordering::Relaxed) {
-            let answer = probe(ready, tree, user.clone(), secrets).await;
-            if !matches!(answer, Err(ProbeFailure::Rejected(_))) {
-                return answer;
+            let result = probe(ready, tree, user.clone(), secrets).await;
+            if !matches!(result, Err(ProbeFailure::Rejected(_))) {
+                return result;
             }
         }
-        let answer = probe(&public, tree, user, secrets).await;
-        let is_rejected = matches!(answer, Err(ProbeFailure::Rejected(_)));
+        let result = probe(&public, tree, user, secrets).await;
+        let is_rejected = matches!(result, Err(ProbeFailure::Rejected(_)));
         self.needs_domain.store(!is_rejected, Ordering::Relaxed);
-        answer.map_err(|failure| match failure {
+        result.map_err(|failure| match failure {
             ProbeFailure::Rejected(text) => {
                 ProbeFailure::Rejected(format!("{text} (also under the name {domain})"))
             }
@@ -49,7 +49,7 @@ impl Prober {
     }
 }
 
-fn under_domain(ready: &Readiness, domain: &str) -> Option<Readiness> {
+fn with_domain(ready: &Readiness, domain: &str) -> Option<Readiness> {
     if !matches!(ready.probe, ReadinessProbe::Http(_))
         || ready.question.headers.contains_key("host")
     {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_service_that_accepts_only_its_domain_gets_one_request_for_another_name() {
+    async fn domain_only_service_gets_just_one_probe_with_another_host() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let ready = Readiness {
             timeout: std::time::Duration::from_secs(30),
@@ -90,13 +90,13 @@ mod tests {
                 let is_public = request.contains("shop.example") && request.contains("https");
                 count.fetch_add(usize::from(!is_public), Ordering::Relaxed);
                 let status = if is_public { 200 } else { 400 };
-                let answer = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let result = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(result.as_bytes()).await.unwrap();
             }
         });
-        let (prober, secrets) = (Prober::default(), Secrets::default());
+        let (prober, secrets) = (DomainProber::default(), SecretRedactor::default());
         let ask = |domain: &str| {
-            prober.ask(&ready, Some(domain.to_owned()), (Path::new("/"), None, &secrets))
+            prober.probe(&ready, Some(domain.to_owned()), (Path::new("/"), None, &secrets))
         };
         assert_eq!((ask("shop.example").await, ask("shop.example").await), (Ok(()), Ok(())));
         assert_eq!(rejected.load(Ordering::Relaxed), 1);

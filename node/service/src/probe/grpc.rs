@@ -10,29 +10,29 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connect;
 use crate::command;
-use crate::secrets::Secrets;
+use crate::secrets::SecretRedactor;
 use baton_rollout::agent::service::ProbeFailure;
 
 /// Bytes of an answer that are read. A real one has seven.
-const ANSWER_BYTES_MAX: usize = 1024;
+const RESPONSE_BYTES_MAX: usize = 1024;
 
 /// Bytes before each message: whether it is compressed, and its length.
-const FRAME_BYTES: usize = 5;
+const FRAME_HEADER_BYTES: usize = 5;
 
 #[derive(Message)]
-struct Question {
+struct HealthCheckRequest {
     #[prost(string, tag = "1")]
     service: String,
 }
 
 #[derive(Message)]
-struct Answer {
+struct HealthCheckResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
 
 /// Asks `host:port` about the whole server, or `host:port/NAME` about one of its services.
-pub(super) async fn ask(target: &str, secrets: &Secrets) -> Result<(), ProbeFailure> {
+pub(super) async fn probe(target: &str, secrets: &SecretRedactor) -> Result<(), ProbeFailure> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
     Ok(check(connect(address).await?, address, service, secrets).await?)
 }
@@ -41,15 +41,15 @@ async fn check(
     stream: tokio::net::TcpStream,
     address: &str,
     service: &str,
-    secrets: &Secrets,
+    secrets: &SecretRedactor,
 ) -> Result<(), String> {
-    let question = Question { service: service.to_owned() }.encode_to_vec();
-    let length = u32::try_from(question.len()).unwrap_or(u32::MAX).to_be_bytes();
+    let payload = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
+    let length = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
     let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", "baton")
-        .body(Full::new(Bytes::from([&[0], &length[..], &question].concat())))
+        .body(Full::new(Bytes::from([&[0], &length[..], &payload].concat())))
         .map_err(|error| format!("{address}: {error}"))?;
     let failed =
         |error: hyper::Error| format!("{address} does not answer in HTTP/2 without TLS ({error})");
@@ -61,19 +61,21 @@ async fn check(
     if !head.status.is_success() {
         return Err(format!("status {}, and no answer of gRPC", head.status.as_u16()));
     }
-    let body = Limited::new(body, ANSWER_BYTES_MAX)
+    let body = Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await
         .map_err(|error| format!("{address}: {error}"))?;
     // An answer without a message has its status among the headers.
-    let end = body.trailers().cloned().unwrap_or(head.headers);
-    judge(&end, &body.to_bytes(), service).map_err(|why| command::shortened(&secrets.hide(&why)))
+    let trailers = body.trailers().cloned().unwrap_or(head.headers);
+    evaluate(&trailers, &body.to_bytes(), service)
+        .map_err(|reason| command::truncate_line(&secrets.redact(&reason)))
 }
 
-fn judge(end: &HeaderMap, body: &[u8], service: &str) -> Result<(), String> {
-    let field = |name| end.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let answer = body.get(FRAME_BYTES..).and_then(|it| Answer::decode(it).ok());
-    match (field("grpc-status"), answer.map(|it| it.status)) {
+fn evaluate(trailers: &HeaderMap, body: &[u8], service: &str) -> Result<(), String> {
+    let field = |name| trailers.get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let response =
+        body.get(FRAME_HEADER_BYTES..).and_then(|it| HealthCheckResponse::decode(it).ok());
+    match (field("grpc-status"), response.map(|it| it.status)) {
         ("0", Some(1)) => Ok(()),
         ("0", Some(2)) => Err("the health service says NOT_SERVING".to_owned()),
         ("0", Some(_)) => Err("the health service says UNKNOWN".to_owned()),

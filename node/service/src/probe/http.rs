@@ -15,9 +15,9 @@ use tokio::net::UnixStream;
 use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{connect, page, tls, unconnected};
+use super::{connect, connect_failure, error_page, tls};
 use crate::command;
-use crate::secrets::Secrets;
+use crate::secrets::SecretRedactor;
 use baton_host::processes;
 use baton_host::user::ProcessUser;
 
@@ -25,46 +25,46 @@ use baton_host::user::ProcessUser;
 const BODY_BYTES_MAX: usize = 32 * 1024;
 
 /// Parts of the path of a page for logging in.
-const LOGINS: [&str; 5] = ["login", "log_in", "signin", "sign_in", "sign-in"];
+const LOGIN_PAGES: [&str; 5] = ["login", "log_in", "signin", "sign_in", "sign-in"];
 
-pub(super) async fn ask(
+pub(super) async fn probe(
     address: &str,
-    question: &HttpProbeOptions,
+    options: &HttpProbeOptions,
     user: Option<ProcessUser>,
-    secrets: &Secrets,
+    secrets: &SecretRedactor,
 ) -> Result<(), ProbeFailure> {
-    let (response, _connection) = send(address, question, user).await?;
-    if question.statuses.is_empty() && leads_to_login(address, &response) {
+    let (response, _connection) = send(address, options, user).await?;
+    if options.statuses.is_empty() && redirects_to_login(address, &response) {
         return Ok(());
     }
     let is_rejection = matches!(response.status().as_u16(), 300..=400 | 403 | 421);
     let failure = if is_rejection { ProbeFailure::Rejected } else { ProbeFailure::Other };
-    judge(response, question, secrets).await.map_err(failure)
+    evaluate(response, options, secrets).await.map_err(failure)
 }
 
 /// Returns whether the front page redirects to a login, as it does in a healthy application that is not public.
 /// A health check behind a login has not run, and any other redirect may lead to an installer.
-fn leads_to_login(address: &str, response: &Response<Incoming>) -> bool {
+fn redirects_to_login(address: &str, response: &Response<Incoming>) -> bool {
     let location = response.headers().get("location").and_then(|it| it.to_str().ok());
     let path = location.and_then(|it| it.split(['?', '#']).next()).unwrap_or_default();
     let page = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let page = page.to_ascii_lowercase();
     response.status().is_redirection()
         && address.parse::<Uri>().is_ok_and(|it| it.path() == "/" && it.query().is_none())
-        && LOGINS.contains(&page.strip_suffix(".php").unwrap_or(&page))
+        && LOGIN_PAGES.contains(&page.strip_suffix(".php").unwrap_or(&page))
 }
 
 /// Answer whose body arrives as long as the task beside it runs.
-pub(crate) type Answered = (Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>);
+pub(crate) type StreamingResponse = (Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>);
 
 /// Sends one `GET` on a connection of its own.
 pub(crate) async fn send(
     address: &str,
-    question: &HttpProbeOptions,
+    options: &HttpProbeOptions,
     user: Option<ProcessUser>,
-) -> Result<Answered, ProbeFailure> {
+) -> Result<StreamingResponse, ProbeFailure> {
     let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
-    let (scheme, usual_port) = if question.has_tls { ("https", "443") } else { ("http", "80") };
+    let (scheme, default_port) = if options.has_tls { ("https", "443") } else { ("http", "80") };
     if uri.scheme_str() != Some(scheme) {
         return Err(format!(
             "{address}: write http:// or https:// in ready.http itself, and not in a variable"
@@ -73,15 +73,15 @@ pub(crate) async fn send(
     }
     let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
     // Another program may answer at the usual port, so only an address that names no port at all goes there.
-    let port = http_port(address).unwrap_or(usual_port);
+    let port = http_port(address).unwrap_or(default_port);
     port.parse::<NonZeroU16>().map_err(|_| {
         format!("{address}: the port \"{port}\" is not a number from 1 to 65535: check ready.http and the variable port")
     })?;
-    let stream = match &question.socket {
+    let stream = match &options.socket {
         Some(path) => Either::Left(connect_to_service(path, user).await?),
         None => Either::Right(connect(&format!("{}:{port}", authority.host())).await?),
     };
-    let mut headers = question.headers.clone();
+    let mut headers = options.headers.clone();
     for (name, value) in
         [("host", authority.as_str()), ("user-agent", "baton"), ("connection", "close")]
     {
@@ -91,7 +91,7 @@ pub(crate) async fn send(
     let request =
         headers.iter().fold(request, |request, (name, value)| request.header(name, value));
     let request = request.body(Empty::new()).map_err(|error| format!("{address}: {error}"))?;
-    let stream = match headers.get("host").filter(|_| question.has_tls) {
+    let stream = match headers.get("host").filter(|_| options.has_tls) {
         Some(host) => {
             Either::Left(tls::connect(stream, host).await.map_err(|it| format!("{address}: {it}"))?)
         }
@@ -99,10 +99,10 @@ pub(crate) async fn send(
     };
     exchange(stream, request).await.map_err(|error| {
         if error.is_parse() {
-            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error)).into();
+            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", error_with_source(&error)).into();
         }
         // An engine accepts connections to a published port, even if nothing in the container listens there.
-        format!("{address} closes the connection without an answer; the service is still starting, or listens on another port ({})", in_full(&error)).into()
+        format!("{address} closes the connection without an answer; the service is still starting, or listens on another port ({})", error_with_source(&error)).into()
     })
 }
 
@@ -111,17 +111,20 @@ async fn connect_to_service(
     path: &str,
     user: Option<ProcessUser>,
 ) -> Result<UnixStream, ProbeFailure> {
-    let failed = |error| unconnected(&format!("{path}: "), &error);
+    let failed = |error| connect_failure(&format!("{path}: "), &error);
     let stream = UnixStream::connect(path).await.map_err(failed)?;
     let listener = stream.peer_cred().map_err(failed)?;
     // The credentials name whoever has begun to listen, which systemd does for a unit with a `.socket`.
-    let is_passed_on = || {
+    let is_socket_activated = || {
         listener.pid() == Some(1)
-            && user.as_ref().and_then(ProcessUser::process).is_some_and(|it| holds(it, &stream))
+            && user
+                .as_ref()
+                .and_then(ProcessUser::process)
+                .is_some_and(|it| owns_socket(it, &stream))
     };
     if listener.uid()
         != user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), ProcessUser::id)
-        && !is_passed_on()
+        && !is_socket_activated()
     {
         return Err(format!("{path}: another user than the service's listens there").into());
     }
@@ -129,7 +132,7 @@ async fn connect_to_service(
 }
 
 /// Returns whether `process` has the socket open to which `stream` leads, and no other socket listens under that name.
-fn holds(process: u32, stream: &UnixStream) -> bool {
+fn owns_socket(process: u32, stream: &UnixStream) -> bool {
     /// Flag of a socket that accepts connections, in the kernel's table.
     const LISTENS: &str = "00010000";
     let address = stream.peer_addr().ok();
@@ -152,34 +155,36 @@ fn holds(process: u32, stream: &UnixStream) -> bool {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<Bytes>>,
-) -> hyper::Result<Answered> {
+) -> hyper::Result<StreamingResponse> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     Ok((sender.send_request(request).await?, connection))
 }
 
-async fn judge(
+async fn evaluate(
     response: Response<Incoming>,
-    question: &HttpProbeOptions,
-    secrets: &Secrets,
+    options: &HttpProbeOptions,
+    secrets: &SecretRedactor,
 ) -> Result<(), String> {
     let status = response.status().as_u16();
-    if question.accepts(status) {
+    if options.accepts(status) {
         return Ok(());
     }
     let location = response
         .headers()
         .get("location")
         .and_then(|it| it.to_str().ok())
-        .map(|it| secrets.hide(it));
+        .map(|it| secrets.redact(it));
     // A secret may stand in the page as it is, or with HTML's escapes.
-    let text = secrets.hide(&page::text(&secrets.hide(&beginning(response.into_body()).await)));
-    Err(match (location, command::shortened(&text)) {
-        (Some(location), _) if question.statuses.is_empty() => format!(
+    let text = secrets.redact(&error_page::visible_text(
+        &secrets.redact(&read_body_prefix(response.into_body()).await),
+    ));
+    Err(match (location, command::truncate_line(&text)) {
+        (Some(location), _) if options.statuses.is_empty() => format!(
             "status {status}, to {}. Ask for a page that does not redirect, or set host, headers or status under [ready]",
-            command::shortened(&location)
+            command::truncate_line(&location)
         ),
-        (_, text) if status == 400 && !question.headers.contains_key("host") => {
+        (_, text) if status == 400 && !options.headers.contains_key("host") => {
             let text = if text.is_empty() { text } else { format!(": {text}") };
             format!(
                 "status 400{text}. If the service accepts only its own names, set host under [ready]"
@@ -190,7 +195,7 @@ async fn judge(
     })
 }
 
-async fn beginning(mut body: Incoming) -> String {
+async fn read_body_prefix(mut body: Incoming) -> String {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES_MAX {
         let Some(Ok(frame)) = body.frame().await else { break };
@@ -200,7 +205,7 @@ async fn beginning(mut body: Incoming) -> String {
 }
 
 /// Returns hyper's error with its source, which gives the cause.
-fn in_full(error: &hyper::Error) -> String {
+fn error_with_source(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

@@ -4,9 +4,9 @@
 //! * `grpc`: the standard health service; `domain`: the second try under the name of the site
 
 pub(crate) mod domain;
+mod error_page;
 mod grpc;
 pub(crate) mod http;
-mod page;
 mod tls;
 
 use std::ffi::OsString;
@@ -19,8 +19,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::command;
-use super::secrets::Secrets;
-use baton_host::program;
+use super::secrets::SecretRedactor;
+use baton_host::executable;
 use baton_host::user::ProcessUser;
 
 /// Probes a service once. `tree` is the release's directory. A command runs there as `user`, or else as the daemon's user, and
@@ -33,51 +33,51 @@ pub async fn probe(
     ready: &Readiness,
     tree: &Path,
     user: Option<ProcessUser>,
-    secrets: &Secrets,
+    secrets: &SecretRedactor,
 ) -> Result<(), ProbeFailure> {
-    let asked = async {
+    let attempt = async {
         match &ready.probe {
             ReadinessProbe::Http(address) => {
-                http::ask(address, &ready.question, user, secrets).await
+                http::probe(address, &ready.question, user, secrets).await
             }
-            ReadinessProbe::Grpc(target) => grpc::ask(target, secrets).await,
+            ReadinessProbe::Grpc(target) => grpc::probe(target, secrets).await,
             ReadinessProbe::Tcp(address) => connect(address).await.map(drop),
             ReadinessProbe::Command(command) => Ok(run(command, tree, user, secrets).await?),
             ReadinessProbe::Nothing(()) => Ok(()),
         }
     };
-    let within = ready.timeout;
-    timeout(within, asked).await.unwrap_or_else(|_| Err(format!("no answer in {within:?}").into()))
+    let limit = ready.timeout;
+    timeout(limit, attempt).await.unwrap_or_else(|_| Err(format!("no answer in {limit:?}").into()))
 }
 
 async fn connect(address: &str) -> Result<TcpStream, ProbeFailure> {
-    TcpStream::connect(address).await.map_err(|error| unconnected("", &error))
+    TcpStream::connect(address).await.map_err(|error| connect_failure("", &error))
 }
 
 async fn run(
     command: &[String],
     tree: &Path,
     user: Option<ProcessUser>,
-    secrets: &Secrets,
+    secrets: &SecretRedactor,
 ) -> Result<(), String> {
     let (program, arguments) = command.split_first().ok_or("the command is empty")?;
-    let prefix = user.iter().flat_map(ProcessUser::prefix).map(OsString::from);
-    let mut words = prefix.chain([program::resolve(tree, program).into()]);
-    let mut command = Command::new(words.next().unwrap_or_default());
-    command.args(words).args(arguments).current_dir(tree);
-    command.env_clear().envs(program::environment());
-    let ended = command::run(command).await;
-    let ended = ended.map_err(|error| format!("{program}: {error}"))?;
-    if ended.status.success() { Ok(()) } else { Err(ended.without(secrets)) }
+    let prefix = user.iter().flat_map(ProcessUser::command_prefix).map(OsString::from);
+    let mut argv = prefix.chain([executable::resolve(tree, program).into()]);
+    let mut command = Command::new(argv.next().unwrap_or_default());
+    command.args(argv).args(arguments).current_dir(tree);
+    command.env_clear().envs(executable::environment());
+    let result = command::run(command).await;
+    let exit = result.map_err(|error| format!("{program}: {error}"))?;
+    if exit.status.success() { Ok(()) } else { Err(exit.describe_redacted(secrets)) }
 }
 
 /// Returns why there is no connection, after these words.
-fn unconnected(place: &str, error: &std::io::Error) -> ProbeFailure {
+fn connect_failure(prefix: &str, error: &std::io::Error) -> ProbeFailure {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => {
-            ProbeFailure::Closed(format!("{place}connection refused"))
+            ProbeFailure::Closed(format!("{prefix}connection refused"))
         }
-        _ => ProbeFailure::Other(format!("{place}{error}")),
+        _ => ProbeFailure::Other(format!("{prefix}{error}")),
     }
 }
 
@@ -94,65 +94,66 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    async fn probe(what: &ReadinessProbe, tree: &Path, timeout: Duration) -> Result<(), String> {
-        let ready = Readiness { timeout, ..Readiness::with_probe(what.clone()) };
-        super::probe(&ready, tree, None, &Secrets::default())
+    async fn probe(kind: &ReadinessProbe, tree: &Path, timeout: Duration) -> Result<(), String> {
+        let ready = Readiness { timeout, ..Readiness::with_probe(kind.clone()) };
+        super::probe(&ready, tree, None, &SecretRedactor::default())
             .await
             .map_err(|failure| failure.to_string())
     }
 
-    async fn asked(question: ReadinessProbe) -> Result<(), String> {
-        probe(&question, Path::new("/"), 5 * SECOND).await
+    async fn run_probe(request: ReadinessProbe) -> Result<(), String> {
+        probe(&request, Path::new("/"), 5 * SECOND).await
     }
 
-    /// Answers each connection with `answer`, whatever the request. Returns the address.
-    async fn server(answer: &'static str) -> String {
+    /// Answers each connection with `response`, whatever the request. Returns the address.
+    async fn server(response: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut question = [0; 1024];
-                let count = stream.read(&mut question).await.unwrap();
+                let mut request = [0; 1024];
+                let count = stream.read(&mut request).await.unwrap();
                 if count > 0 {
-                    assert!(question.starts_with(b"GET /health?full=1 HTTP/1.1\r\n"));
-                    stream.write_all(answer.as_bytes()).await.unwrap();
+                    assert!(request.starts_with(b"GET /health?full=1 HTTP/1.1\r\n"));
+                    stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         });
         address
     }
 
-    async fn asked_http(answer: &'static str) -> Result<(), String> {
-        asked(ReadinessProbe::Http(format!("http://{}/health?full=1", server(answer).await))).await
+    async fn probe_http(response: &'static str) -> Result<(), String> {
+        run_probe(ReadinessProbe::Http(format!("http://{}/health?full=1", server(response).await)))
+            .await
     }
 
     #[tokio::test]
-    async fn a_page_that_quotes_its_database_is_no_closed_port() {
+    async fn connection_refused_in_page_text_is_not_a_closed_port() {
         let address =
             server("HTTP/1.1 503 Ill\r\ncontent-length: 22\r\n\r\ndb: connection refused").await;
         let ready = Readiness {
             timeout: 5 * SECOND,
             ..Readiness::with_probe(ReadinessProbe::Http(format!("http://{address}/health?full=1")))
         };
-        let answer = super::probe(&ready, Path::new("/"), None, &Secrets::default()).await;
+        let response = super::probe(&ready, Path::new("/"), None, &SecretRedactor::default()).await;
         assert_eq!(
-            answer,
+            response,
             Err(ProbeFailure::Other("status 503: db: connection refused".to_owned()))
         );
     }
 
     #[tokio::test]
-    async fn http_is_judged_by_its_status() {
-        assert_eq!(asked_http("HTTP/1.1 204 No Content\r\n\r\n").await, Ok(()));
+    async fn http_result_depends_on_status() {
+        assert_eq!(probe_http("HTTP/1.1 204 No Content\r\n\r\n").await, Ok(()));
         let ill = "HTTP/1.1 503 Ill\r\ncontent-length: 20\r\n\r\n\nno database\ntry late";
-        assert_eq!(asked_http(ill).await, Err("status 503: no database".into()));
+        assert_eq!(probe_http(ill).await, Err("status 503: no database".into()));
         let moved = "HTTP/1.1 302 Found\r\ncontent-length: 0\r\nlocation: /\r\n\r\n";
-        assert!(asked_http(moved).await.unwrap_err().starts_with("status 302, to /. Ask for"));
-        assert!(asked_http("hello\r\n").await.unwrap_err().contains("does not speak HTTP/1.1"));
+        assert!(probe_http(moved).await.unwrap_err().starts_with("status 302, to /. Ask for"));
+        assert!(probe_http("hello\r\n").await.unwrap_err().contains("does not speak HTTP/1.1"));
     }
 
     #[tokio::test]
-    async fn the_front_page_may_redirect_to_a_login_and_not_to_an_installer() {
+    async fn front_page_may_redirect_to_login_but_not_to_installer() {
         for (path, location, is_good) in [
             ("/", "/accounts/login/?next=/", true),
             ("/", "login.php", true),
@@ -164,11 +165,11 @@ mod tests {
             tokio::spawn(async move {
                 let mut stream = listener.accept().await.unwrap().0;
                 assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-                let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let response = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
             });
             assert_eq!(
-                asked(ReadinessProbe::Http(address)).await.is_ok(),
+                run_probe(ReadinessProbe::Http(address)).await.is_ok(),
                 is_good,
                 "{path} to {location}"
             );
@@ -176,16 +177,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_unix_socket_is_asked_with_the_headers_if_its_listener_is_the_service() {
+    async fn unix_socket_probe_sends_headers_and_checks_the_owner() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("web.sock");
         let listener = tokio::net::UnixListener::bind(&path).unwrap();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut question = [0; 1024];
-                let count = stream.read(&mut question).await.unwrap();
-                let question = String::from_utf8_lossy(&question[..count]);
-                let hosts = Vec::from_iter(question.lines().filter(|it| it.starts_with("host:")));
+                let mut request = [0; 1024];
+                let count = stream.read(&mut request).await.unwrap();
+                let request = String::from_utf8_lossy(&request[..count]);
+                let hosts = Vec::from_iter(request.lines().filter(|it| it.starts_with("host:")));
                 let status = if hosts == ["host: shop.example"] { 401 } else { 400 };
                 let _ = stream.write_all(format!("HTTP/1.1 {status} \r\n\r\n").as_bytes()).await;
             }
@@ -194,47 +195,49 @@ mod tests {
         ready.question.socket = Some(path.display().to_string());
         ready.question.statuses = vec![401];
         let ask = async |ready: &Readiness, user| {
-            super::probe(ready, Path::new("/"), user, &Secrets::default())
+            super::probe(ready, Path::new("/"), user, &SecretRedactor::default())
                 .await
                 .map_err(|failure| failure.to_string())
         };
         assert!(ask(&ready, None).await.unwrap_err().ends_with("set host under [ready]"));
         ready.question.headers.insert("host".to_owned(), "shop.example".to_owned());
         assert_eq!(ask(&ready, None).await, Ok(()));
-        let refused = ask(&ready, Some(ProcessUser::named("nobody").unwrap())).await.unwrap_err();
+        let refused =
+            ask(&ready, Some(ProcessUser::from_name("nobody").unwrap())).await.unwrap_err();
         assert!(refused.contains("another user than the service's"), "{refused}");
     }
 
     #[tokio::test]
     async fn a_port_that_is_no_number_does_not_become_80() {
         for port in ["$port", "80000", ""] {
-            let why =
-                asked(ReadinessProbe::Http(format!("http://127.0.0.1:{port}/"))).await.unwrap_err();
-            assert!(why.contains("is not a number from 1 to 65535"), "{why}");
+            let reason = run_probe(ReadinessProbe::Http(format!("http://127.0.0.1:{port}/")))
+                .await
+                .unwrap_err();
+            assert!(reason.contains("is not a number from 1 to 65535"), "{reason}");
         }
     }
 
     #[tokio::test]
-    async fn nobody_there_is_said_in_so_many_words() {
+    async fn closed_port_reports_connection_refused() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        assert_eq!(asked(ReadinessProbe::Tcp(address.clone())).await, Ok(()));
+        assert_eq!(run_probe(ReadinessProbe::Tcp(address.clone())).await, Ok(()));
         drop(listener);
         assert_eq!(
-            asked(ReadinessProbe::Tcp(address.clone())).await,
+            run_probe(ReadinessProbe::Tcp(address.clone())).await,
             Err("connection refused".into())
         );
-        let refused = asked(ReadinessProbe::Http(format!("http://{address}/"))).await;
+        let refused = run_probe(ReadinessProbe::Http(format!("http://{address}/"))).await;
         assert_eq!(refused, Err("connection refused".into()));
     }
 
     #[tokio::test]
-    async fn a_silent_server_is_given_up() {
+    async fn unresponsive_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/", listener.local_addr().unwrap());
-        let within = Duration::from_millis(100);
-        let answer = probe(&ReadinessProbe::Http(address), Path::new("/"), within).await;
-        assert_eq!(answer, Err("no answer in 100ms".into()));
+        let limit = Duration::from_millis(100);
+        let response = probe(&ReadinessProbe::Http(address), Path::new("/"), limit).await;
+        assert_eq!(response, Err("no answer in 100ms".into()));
     }
 
     fn shell(script: &str) -> ReadinessProbe {
@@ -242,33 +245,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_runs_in_the_tree_and_its_last_lines_are_told() {
+    async fn command_runs_in_the_tree_and_reports_its_last_lines() {
         let tree = tempfile::tempdir().unwrap();
         fs::write(tree.path().join("check"), "").unwrap();
         let there = probe(&shell("test -f check"), tree.path(), 5 * SECOND).await;
         assert_eq!(there, Ok(()));
-        let failed = asked(shell("seq 1 100000; echo 'queue is full' >&2; exit 3")).await;
+        let failed = run_probe(shell("seq 1 100000; echo 'queue is full' >&2; exit 3")).await;
         assert_eq!(failed, Err("exit code 3: queue is full".into()));
         assert_eq!(
-            asked(shell("seq 1 9; exit 1")).await,
+            run_probe(shell("seq 1 9; exit 1")).await,
             Err("exit code 1: 5 | 6 | 7 | 8 | 9".into())
         );
-        let missing = asked(ReadinessProbe::Command(vec!["/no/such".into()])).await.unwrap_err();
+        let missing =
+            run_probe(ReadinessProbe::Command(vec!["/no/such".into()])).await.unwrap_err();
         assert!(missing.starts_with("/no/such: No such file"), "{missing}");
     }
 
     #[tokio::test]
-    async fn a_command_that_takes_too_long_is_killed_with_what_it_started() {
+    async fn timed_out_command_is_killed_with_its_children() {
         let tree = tempfile::tempdir().unwrap();
         let script = shell("sleep 60 & echo $! >pid; wait");
-        let begun = Instant::now();
-        let answer = probe(&script, tree.path(), SECOND / 2).await;
-        assert_eq!(answer, Err("no answer in 500ms".into()));
-        assert!(begun.elapsed() < 5 * SECOND);
+        let started = Instant::now();
+        let response = probe(&script, tree.path(), SECOND / 2).await;
+        assert_eq!(response, Err("no answer in 500ms".into()));
+        assert!(started.elapsed() < 5 * SECOND);
         let pid = fs::read_to_string(tree.path().join("pid")).unwrap();
         let stat = format!("/proc/{}/stat", pid.trim());
         let ended = || fs::read_to_string(&stat).map_or(true, |text| text.contains(") Z "));
-        while !ended() && begun.elapsed() < 5 * SECOND {
+        while !ended() && started.elapsed() < 5 * SECOND {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let killed = ended();

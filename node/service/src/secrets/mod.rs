@@ -9,15 +9,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::systemd::environment::PRINTED;
-use super::variables::readings;
-use baton_host::config::Environment;
+use super::env_files::interpretations;
+use super::systemd::environment::ENV_OUTPUT_DIR;
+use baton_host::config::UnitEnvironment;
 
 /// Length from which a value is hidden. Shorter ones, such as `true` or `8000`, are parts of ordinary text.
 const VALUE_BYTES_MIN: usize = 6;
 
 /// Characters by which the beginning of a longer value is recognized, because a program may have cut it.
-const BEGINNING_CHARS: usize = 32;
+const PREFIX_CHARS: usize = 32;
 
 /// Bytes of a file that are read. systemd takes no larger credential.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -27,109 +27,113 @@ const REMEMBERED_MAX: usize = 20_000;
 
 /// Secrets of all services of a server. Clones share them.
 #[derive(Clone, Default)]
-pub struct Secrets(Arc<Mutex<Known>>);
+pub struct SecretRedactor(Arc<Mutex<KnownSecrets>>);
 
 #[derive(Default)]
-struct Known {
+struct KnownSecrets {
     /// Files with lines `NAME=value`, and directories of such files.
-    variables: BTreeSet<PathBuf>,
+    env_files: BTreeSet<PathBuf>,
     /// Credentials, by name and path.
     credentials: BTreeSet<(String, PathBuf)>,
     /// Variables that the mesh has given since the daemon started, each with its name.
-    given: BTreeSet<(String, String)>,
+    mesh_variables: BTreeSet<(String, String)>,
     /// Name of each value. A process still has its values after their file has changed, so earlier ones stay.
-    names: BTreeMap<String, String>,
+    names_by_value: BTreeMap<String, String>,
 }
 
-impl Secrets {
+impl SecretRedactor {
     /// Returns the secrets that these settings name.
-    pub fn of<'a>(environments: impl Iterator<Item = &'a Environment>) -> Self {
-        let mut known = Known::default();
-        for Environment { file, command, credentials, .. } in environments {
-            known.variables.extend(file.clone());
-            known.variables.extend((!command.is_empty()).then(|| PRINTED.into()));
+    pub fn new<'a>(environments: impl Iterator<Item = &'a UnitEnvironment>) -> Self {
+        let mut known = KnownSecrets::default();
+        for UnitEnvironment { file, command, credentials, .. } in environments {
+            known.env_files.extend(file.clone());
+            known.env_files.extend((!command.is_empty()).then(|| ENV_OUTPUT_DIR.into()));
             known.credentials.extend(credentials.clone());
         }
         Self(Arc::new(Mutex::new(known)))
     }
 
     /// Adds files with lines `NAME=value`, and remembers the values that all files have now.
-    pub fn learn(&self, files: impl IntoIterator<Item = PathBuf>) {
-        let mut known = self.locked();
-        known.variables.extend(files);
-        known.read();
+    pub fn add_files(&self, files: impl IntoIterator<Item = PathBuf>) {
+        let mut known = self.lock();
+        known.env_files.extend(files);
+        known.refresh();
     }
 
     /// Remembers the values of variables, by their names.
-    pub fn learn_values<'a>(&self, variables: impl Iterator<Item = (&'a String, &'a str)>) {
-        self.locked().given.extend(variables.map(|(name, value)| (name.clone(), value.to_owned())));
+    pub fn add_values<'a>(&self, variables: impl Iterator<Item = (&'a String, &'a str)>) {
+        self.lock()
+            .mesh_variables
+            .extend(variables.map(|(name, value)| (name.clone(), value.to_owned())));
     }
 
     /// Replaces each secret in a text by its name, such as `${STRIPE_KEY}`. Shorten the text only afterward.
     /// It also drops the codes of colors, which may stand inside a secret.
-    pub fn hide(&self, text: &str) -> String {
-        let hidden = self.replaced(text);
-        if hidden.contains('\u{1b}') {
-            self.replaced(&baton_api::text::without_colors(&hidden))
+    pub fn redact(&self, text: &str) -> String {
+        let redacted = self.replace_secrets(text);
+        if redacted.contains('\u{1b}') {
+            self.replace_secrets(&baton_api::text::strip_ansi_codes(&redacted))
         } else {
-            hidden
+            redacted
         }
     }
 
-    fn replaced(&self, text: &str) -> String {
-        let mut known = self.locked();
-        known.read();
-        let places = |(value, name)| places(text, value).into_iter().map(move |it| (it, name));
+    fn replace_secrets(&self, text: &str) -> String {
+        let mut known = self.lock();
+        known.refresh();
+        let ranges =
+            |(value, name)| find_occurrences(text, value).into_iter().map(move |it| (it, name));
         let mut found: Vec<(Range<usize>, &String)> = known
-            .names
+            .names_by_value
             .iter()
             .map(|(value, name)| (value.as_str(), name))
-            .flat_map(places)
+            .flat_map(ranges)
             .collect();
-        found.sort_by_key(|(place, _)| (place.start, core::cmp::Reverse(place.end)));
-        let (mut hidden, mut done) = (String::new(), 0);
-        for (place, name) in found {
-            if place.end > done {
+        found.sort_by_key(|(range, _)| (range.start, core::cmp::Reverse(range.end)));
+        let (mut redacted, mut done) = (String::new(), 0);
+        for (range, name) in found {
+            if range.end > done {
                 // Of two values that overlap, nothing stands between.
-                hidden.extend([text.get(done..place.start).unwrap_or_default(), "${", name, "}"]);
-                done = place.end;
+                redacted.extend([text.get(done..range.start).unwrap_or_default(), "${", name, "}"]);
+                done = range.end;
             }
         }
-        hidden + text.get(done..).unwrap_or_default()
+        redacted + text.get(done..).unwrap_or_default()
     }
 
     /// A panic leaves the values usable, because each of them is added in one step.
-    fn locked(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, KnownSecrets> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
-    fn read(&mut self) {
-        if self.names.len() > REMEMBERED_MAX {
-            self.names.clear();
+impl KnownSecrets {
+    fn refresh(&mut self) {
+        if self.names_by_value.len() > REMEMBERED_MAX {
+            self.names_by_value.clear();
         }
-        let variables = self.variables.iter().flat_map(|path| texts(path));
-        let credentials = self
-            .credentials
-            .iter()
-            .flat_map(|(name, path)| texts(path).into_iter().map(move |text| (name.clone(), text)));
-        for (name, value) in
-            variables.flat_map(|it| readings(&it)).chain(credentials).chain(self.given.clone())
+        let variables = self.env_files.iter().flat_map(|path| read_texts(path));
+        let credentials = self.credentials.iter().flat_map(|(name, path)| {
+            read_texts(path).into_iter().map(move |text| (name.clone(), text))
+        });
+        for (name, value) in variables
+            .flat_map(|it| interpretations(&it))
+            .chain(credentials)
+            .chain(self.mesh_variables.clone())
         {
             // A report may have only the last lines of a key. Logs in JSON, and most languages, print escapes.
             let json = serde_json::Value::from(value.trim()).to_string();
             let escaped = json.get(1..json.len() - 1).unwrap_or_default();
             let forms = value.lines().chain([value.as_str(), escaped]).map(str::trim);
             for form in forms.filter(|form| form.len() >= VALUE_BYTES_MIN) {
-                self.names.entry(form.to_owned()).or_insert_with(|| name.clone());
+                self.names_by_value.entry(form.to_owned()).or_insert_with(|| name.clone());
             }
         }
     }
 }
 
 /// Returns the text of a file, or of each file in a directory. A service cannot have got what the daemon cannot read.
-fn texts(path: &Path) -> Vec<String> {
+fn read_texts(path: &Path) -> Vec<String> {
     let files: Vec<_> = match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
         Err(_) => vec![path.to_owned()],
@@ -144,36 +148,37 @@ fn texts(path: &Path) -> Vec<String> {
 }
 
 /// Returns the places at which a text has a value, or a long beginning of it.
-fn places(text: &str, value: &str) -> Vec<Range<usize>> {
-    let beginning: String = value.chars().take(BEGINNING_CHARS).collect();
-    let (mut places, mut from) = (Vec::new(), 0);
-    while let Some(start) = text.get(from..).and_then(|rest| Some(from + rest.find(&beginning)?)) {
+fn find_occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
+    let prefix: String = value.chars().take(PREFIX_CHARS).collect();
+    let (mut ranges, mut from) = (Vec::new(), 0);
+    while let Some(start) = text.get(from..).and_then(|rest| Some(from + rest.find(&prefix)?)) {
         let same = text.get(start..).unwrap_or_default().chars().zip(value.chars());
         let bytes: usize = same.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum();
-        places.push(start..start + bytes);
+        ranges.push(start..start + bytes);
         // The whole value may begin inside of a part that only looks like its beginning.
         let first = value.chars().next().map_or(1, char::len_utf8);
         from = start + if bytes == value.len() { bytes } else { first };
     }
-    places
+    ranges
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn secrets(dir: &Path, variables: &str, credential: &str) -> Secrets {
+    fn secrets(dir: &Path, variables: &str, credential: &str) -> SecretRedactor {
         let (file, key) = (dir.join("shop.env"), dir.join("tls.key"));
         fs::write(&file, variables).unwrap();
         fs::write(&key, credential).unwrap();
         let credentials = [("tls-key".to_owned(), key)].into();
-        Secrets::of(
-            [Environment { file: Some(file), credentials, ..Environment::default() }].iter(),
+        SecretRedactor::new(
+            [UnitEnvironment { file: Some(file), credentials, ..UnitEnvironment::default() }]
+                .iter(),
         )
     }
 
     #[test]
-    fn a_value_is_hidden_however_its_file_spells_it() {
+    fn value_is_redacted_however_its_file_spells_it() {
         let dir = tempfile::tempdir().unwrap();
         for (line, printed) in [
             ("KEY=hunter2", "hunter2"),
@@ -189,33 +194,33 @@ mod tests {
             ("KEY=pässwörd", "pässwörd"),
         ] {
             let secrets = secrets(dir.path(), &format!("{line}\nDEBUG=false\n"), "");
-            let hidden = secrets.hide(&format!("<{printed}> is false"));
-            assert_eq!(hidden, "<${KEY}> is false", "{line:?}");
+            let redacted = secrets.redact(&format!("<{printed}> is false"));
+            assert_eq!(redacted, "<${KEY}> is false", "{line:?}");
         }
     }
 
     #[test]
-    fn nothing_is_left_of_values_that_overlap_or_were_cut() {
+    fn overlapping_and_truncated_values_are_fully_redacted() {
         let dir = tempfile::tempdir().unwrap();
         let long = format!("{}-the-end-of-it", "x".repeat(40));
         let variables = format!("A=secret\nURL=db://ann:secret@host\nB=cret-two\nLONG={long}\n");
         let secrets = secrets(dir.path(), &variables, "-----BEGIN-----\nq83vEjRWeJCrze8=\n");
-        assert_eq!(secrets.hide("db://ann:secret@host, secret-two"), "${URL}, ${A}${B}");
-        assert_eq!(secrets.hide(&format!("{}...", &long[..44])), "${LONG}...");
-        assert!(!secrets.hide(&format!("x{long}")).contains("end"));
+        assert_eq!(secrets.redact("db://ann:secret@host, secret-two"), "${URL}, ${A}${B}");
+        assert_eq!(secrets.redact(&format!("{}...", &long[..44])), "${LONG}...");
+        assert!(!secrets.redact(&format!("x{long}")).contains("end"));
         assert_eq!(
-            secrets.hide("\u{1b}[31mbad\u{1b}[0m q83vEjRW\u{1b}[1meJCrze8="),
+            secrets.redact("\u{1b}[31mbad\u{1b}[0m q83vEjRW\u{1b}[1meJCrze8="),
             "bad ${tls-key}"
         );
-        assert_eq!(secrets.hide("bad key q83vEjRWeJCrze8="), "bad key ${tls-key}");
+        assert_eq!(secrets.redact("bad key q83vEjRWeJCrze8="), "bad key ${tls-key}");
     }
 
     #[test]
-    fn a_value_stays_hidden_after_its_file_has_changed() {
+    fn old_value_stays_redacted_after_its_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let secrets = secrets(dir.path(), "KEY=the-old-one", "");
-        secrets.learn([]);
+        secrets.add_files([]);
         fs::write(dir.path().join("shop.env"), "KEY=the-new-one").unwrap();
-        assert_eq!(secrets.hide("the-old-one the-new-one"), "${KEY} ${KEY}");
+        assert_eq!(secrets.redact("the-old-one the-new-one"), "${KEY} ${KEY}");
     }
 }

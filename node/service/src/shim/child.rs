@@ -15,48 +15,53 @@ use rustix::process::Signal;
 use rustix::time::clock_gettime;
 use tokio::time::sleep;
 
-use super::containment::MARK;
-use super::identity::{Identity, open_pidfd};
-use super::launch::Launch;
-use super::message::{Containment, Running, Start};
-use super::output::Output;
-use super::record::{Record, Started};
+use super::containment::MARKER_VAR;
+use super::identity::{ProcessIdentity, open_pidfd};
+use super::launch::LaunchMessage;
+use super::message::{Containment, RunningService, StartParams};
+use super::output::ServiceOutput;
+use super::record::{ChildRecord, StartRecord};
 
 /// Interval for checking an adopted child. The kernel reports its end to its parent alone.
-const ADOPTED_INTERVAL: Duration = Duration::from_millis(100);
+const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct Child {
-    pub started: Started,
+pub(super) struct MainProcess {
+    pub started: StartRecord,
     pub adopted: bool,
     handle: OwnedFd,
 }
 
 /// Parameters of a start.
-pub(super) struct Launching<'a> {
+pub(super) struct SpawnParams<'a> {
     pub dir: &'a Path,
-    pub start: Start,
+    pub start: StartParams,
     pub run: u64,
     pub containment: &'a Containment,
-    pub output: &'a Output,
+    pub output: &'a ServiceOutput,
 }
 
-impl Child {
-    pub fn spawn(launching: Launching<'_>) -> io::Result<Self> {
-        let mut launcher = launcher(&launching)?.spawn()?;
+impl MainProcess {
+    pub fn spawn(params: SpawnParams<'_>) -> io::Result<Self> {
+        let mut launcher = launcher_command(&params)?.spawn()?;
         // From here on an early return closes the launcher's stdin, and the launcher ends by itself.
         let stdin = launcher.stdin.take().ok_or_else(|| io::Error::other("no stdin"))?;
-        let identity = Identity::of(launcher.id())?;
+        let identity = ProcessIdentity::from_pid(launcher.id())?;
         let handle = open_pidfd(launcher.id())?.ok_or_else(|| io::Error::other("gone at once"))?;
-        let Launching { dir, start, run, containment, .. } = launching;
-        let started =
-            Started { start, run, identity, at: since_boot(), containment: containment.clone() };
-        Record::Started(Box::new(started.clone())).write(dir)?;
-        tell(stdin, &started)?;
+        let SpawnParams { dir, start, run, containment, .. } = params;
+        let started = StartRecord {
+            start,
+            run,
+            identity,
+            at: since_boot(),
+            containment: containment.clone(),
+        };
+        ChildRecord::Started(Box::new(started.clone())).write(dir)?;
+        send_launch(stdin, &started)?;
         Ok(Self { started, adopted: false, handle })
     }
 
     /// Takes over the child of an earlier shim, if the child still lives.
-    pub fn adopt(started: Started) -> io::Result<Result<Self, Started>> {
+    pub fn adopt(started: StartRecord) -> io::Result<Result<Self, StartRecord>> {
         match started.identity.open()? {
             Some(handle) => Ok(Ok(Self { started, adopted: true, handle })),
             None => Ok(Err(started)),
@@ -73,17 +78,17 @@ impl Child {
     }
 
     /// Waits for the end of an adopted child. The end of the shim's own children is reported by SIGCHLD.
-    pub async fn adopted_end(&self) {
+    pub async fn wait_if_adopted(&self) {
         if !self.adopted {
             pending::<()>().await;
         }
-        while !has_ended(&self.handle) {
-            sleep(ADOPTED_INTERVAL).await;
+        while !has_exited(&self.handle) {
+            sleep(ADOPTED_POLL_INTERVAL).await;
         }
     }
 
-    pub fn running(&self) -> Running {
-        Running {
+    pub fn running(&self) -> RunningService {
+        RunningService {
             release: self.started.start.release,
             version: self.started.start.version.clone(),
             pid: self.pid(),
@@ -94,31 +99,34 @@ impl Child {
     }
 }
 
-impl Started {
+impl StartRecord {
     /// Returns the time since a start in this boot.
     pub fn age(&self) -> Duration {
         since_boot().saturating_sub(self.at)
     }
 }
 
-fn launcher(launching: &Launching<'_>) -> io::Result<Command> {
+fn launcher_command(params: &SpawnParams<'_>) -> io::Result<Command> {
     // The link leads to this very program, even after its file was replaced or deleted.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("baton").args(["shim", "--launch"]).env_clear().stdin(Stdio::piped());
-    command.env(MARK, launching.dir);
-    command.stdout(launching.output.child_end()?).stderr(launching.output.child_end()?);
+    command.env(MARKER_VAR, params.dir);
+    command.stdout(params.output.child_end()?).stderr(params.output.child_end()?);
     Ok(command)
 }
 
-fn tell(mut stdin: ChildStdin, started: &Started) -> io::Result<()> {
-    let launch = Launch { entrance: started.containment.entrance(), start: started.start.clone() };
+fn send_launch(mut stdin: ChildStdin, started: &StartRecord) -> io::Result<()> {
+    let launch = LaunchMessage {
+        entrance: started.containment.cgroup_procs_file(),
+        start: started.start.clone(),
+    };
     stdin.write_all(&codec::encode(&launch))
 }
 
 /// Returns whether the process has ended. Its handle can be read from then on.
-fn has_ended(handle: &OwnedFd) -> bool {
-    let mut asked = [PollFd::new(handle, PollFlags::IN)];
-    poll(&mut asked, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+fn has_exited(handle: &OwnedFd) -> bool {
+    let mut fds = [PollFd::new(handle, PollFlags::IN)];
+    poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 fn since_boot() -> Duration {

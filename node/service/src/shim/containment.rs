@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Signal, kill_process};
 
-use super::identity::{Stat, to_pid};
+use super::identity::{ProcStat, to_pid};
 use super::message::Containment;
 use baton_base::collect::CollectTree as _;
 
@@ -25,18 +25,18 @@ const CGROUP_DEPTH_MAX: usize = 8;
 const ANCESTORS_MAX: usize = 64;
 
 /// Cgroup, right below the root, that holds those of all services of this host.
-const APART: &str = "baton";
+const PARENT_CGROUP: &str = "baton";
 
 /// Environment variable with the shim's directory, which marks processes.
-pub(super) const MARK: &str = "BATON_SHIM";
+pub(super) const MARKER_VAR: &str = "BATON_SHIM";
 
 /// Processes of one service.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Family<'a> {
+pub(super) struct ProcessFamily<'a> {
     /// Directory of the shim, which marks the processes.
     pub dir: &'a Path,
     /// First process of the service, while it is known to live.
-    pub first: Option<u32>,
+    pub main_pid: Option<u32>,
 }
 
 impl Containment {
@@ -51,7 +51,7 @@ impl Containment {
 
     /// Creates the service's cgroup again if somebody has removed it while it was empty, as systemd does below
     /// a unit that it stops.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn recreate_cgroup(&mut self) {
         let Self::Cgroup(service) = self else { return };
         if let Err(error) = fs::create_dir_all(&*service) {
             let because = format!("{}: {error}", service.display());
@@ -61,7 +61,7 @@ impl Containment {
     }
 
     /// File to which a process writes `0` to enter.
-    pub(super) fn entrance(&self) -> Option<PathBuf> {
+    pub(super) fn cgroup_procs_file(&self) -> Option<PathBuf> {
         match self {
             Self::Cgroup(dir) => Some(dir.join("cgroup.procs")),
             Self::ProcessTree { .. } => None,
@@ -69,7 +69,7 @@ impl Containment {
     }
 
     /// Returns all living processes of the service.
-    pub(super) fn members(&self, family: Family<'_>) -> Vec<u32> {
+    pub(super) fn members(&self, family: ProcessFamily<'_>) -> Vec<u32> {
         match self {
             Self::Cgroup(dir) => {
                 let mut found = Vec::new();
@@ -81,7 +81,7 @@ impl Containment {
     }
 
     /// Sends `signal` to every process of the service.
-    pub(super) fn signal_all(&self, family: Family<'_>, signal: Signal) {
+    pub(super) fn signal_all(&self, family: ProcessFamily<'_>, signal: Signal) {
         for pid in self.members(family).into_iter().filter_map(to_pid) {
             // A process that has ended meanwhile needs no signal. The caller checks again anyway.
             let _ = kill_process(pid, signal);
@@ -89,7 +89,7 @@ impl Containment {
     }
 
     /// Kills every process of the service, including those that fork meanwhile.
-    pub(super) fn kill_all(&self, family: Family<'_>) {
+    pub(super) fn kill_all(&self, family: ProcessFamily<'_>) {
         if let Self::Cgroup(dir) = self
             && fs::write(dir.join("cgroup.kill"), "1").is_ok()
         {
@@ -99,7 +99,7 @@ impl Containment {
     }
 
     /// Removes the cgroups that [`Self::set_up`] created. The shim leaves them first.
-    pub(super) fn take_down(&self) {
+    pub(super) fn tear_down(&self) {
         let Self::Cgroup(service) = self else { return };
         let Some(base) = service.parent() else { return };
         let Some(outside) = base.parent() else { return };
@@ -111,7 +111,7 @@ impl Containment {
         if let Err(error) = removed {
             eprintln!("shim: cgroup {} stays: {error}", base.display());
         }
-        if outside.ends_with(APART) {
+        if outside.ends_with(PARENT_CGROUP) {
             let _ = fs::remove_dir(outside); // if it was the last
         }
     }
@@ -120,35 +120,35 @@ impl Containment {
 /// Creates the cgroup outside of the daemon's, which may be killed as a whole, by a service manager or for lack
 /// of memory. If only the daemon's is writable, creates it there.
 fn create_cgroup(dir: &Path) -> Result<PathBuf, String> {
-    let (mount, own) = own_cgroup()?;
+    let (mount, own) = current_cgroup()?;
     let name = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
     let name = name.get(..16).unwrap_or_default();
-    let apart = mount.join(APART);
-    tidy(&apart);
-    enter_cgroup(&apart.join(name))
+    let parent_cgroup = mount.join(PARENT_CGROUP);
+    remove_empty_cgroups(&parent_cgroup);
+    enter_cgroup(&parent_cgroup.join(name))
         // Another shim may have removed it as a cgroup without processes.
-        .or_else(|_| enter_cgroup(&apart.join(name)))
-        .or_else(|_| enter_cgroup(&own.join(format!("{APART}-{name}"))))
+        .or_else(|_| enter_cgroup(&parent_cgroup.join(name)))
+        .or_else(|_| enter_cgroup(&own.join(format!("{PARENT_CGROUP}-{name}"))))
 }
 
 /// Moves this shim into a leaf of the cgroup `base`, and returns the leaf for the service.
 fn enter_cgroup(base: &Path) -> Result<PathBuf, String> {
     let (shim, service) = (base.join("shim"), base.join("service"));
-    let said = |what: &Path| {
+    let error_at = |what: &Path| {
         let what = what.to_owned();
         move |error: io::Error| format!("{}: {error}", what.display())
     };
     for leaf in [&shim, &service] {
-        fs::create_dir_all(leaf).map_err(said(leaf))?;
+        fs::create_dir_all(leaf).map_err(error_at(leaf))?;
     }
-    let entrance = shim.join("cgroup.procs");
-    fs::write(&entrance, "0").map_err(said(&entrance))?;
+    let procs_file = shim.join("cgroup.procs");
+    fs::write(&procs_file, "0").map_err(error_at(&procs_file))?;
     Ok(service)
 }
 
 /// Removes the cgroups of services and shims that were killed and have no processes left.
-fn tidy(apart: &Path) {
-    let Ok(entries) = fs::read_dir(apart) else { return };
+fn remove_empty_cgroups(parent_cgroup: &Path) {
+    let Ok(entries) = fs::read_dir(parent_cgroup) else { return };
     for base in entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()) {
         let events = fs::read_to_string(base.join("cgroup.events")).unwrap_or_default();
         if events.lines().any(|line| line == "populated 0") {
@@ -160,7 +160,7 @@ fn tidy(apart: &Path) {
 }
 
 /// Returns the mount point of cgroup2, and the directory of the cgroup that this process is in.
-fn own_cgroup() -> Result<(PathBuf, PathBuf), String> {
+fn current_cgroup() -> Result<(PathBuf, PathBuf), String> {
     let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let mounts = read("/proc/self/mountinfo")?;
     let (root, mount) = cgroup2_mount(&mounts).ok_or("no cgroup2 is mounted")?;
@@ -177,9 +177,9 @@ fn own_cgroup() -> Result<(PathBuf, PathBuf), String> {
 /// of the file system is the first field after ` - `.
 fn cgroup2_mount(mountinfo: &str) -> Option<(PathBuf, PathBuf)> {
     mountinfo.lines().find_map(|line| {
-        let (place, kind) = line.split_once(" - ")?;
+        let (location, kind) = line.split_once(" - ")?;
         (kind.split(' ').next()? == "cgroup2").then_some(())?;
-        let mut fields = place.split(' ').skip(3);
+        let mut fields = location.split(' ').skip(3);
         Some((fields.next()?.into(), fields.next()?.into()))
     })
 }
@@ -195,31 +195,32 @@ fn cgroup_members(dir: &Path, depth: usize, found: &mut Vec<u32>) {
 }
 
 /// Returns every living process that descends from `shim` or from the first process, or has the mark.
-fn tree_members(family: Family<'_>, shim: u32) -> Vec<u32> {
+fn tree_members(family: ProcessFamily<'_>, shim: u32) -> Vec<u32> {
     let all = all_processes();
-    let mark = format!("{MARK}={}", family.dir.display());
+    let mark = format!("{MARKER_VAR}={}", family.dir.display());
     let belongs = |pid: u32| {
-        pid != shim && (descends(&all, pid, &[Some(shim), family.first]) || bears(pid, &mark))
+        pid != shim
+            && (is_descendant(&all, pid, &[Some(shim), family.main_pid]) || has_marker(pid, &mark))
     };
-    let living = all.iter().filter(|(_, stat)| !stat.has_ended()).map(|(pid, _)| *pid);
+    let living = all.iter().filter(|(_, stat)| !stat.has_exited()).map(|(pid, _)| *pid);
     living.filter(|pid| belongs(*pid)).collect()
 }
 
-fn descends(all: &BTreeMap<u32, Stat>, pid: u32, from: &[Option<u32>]) -> bool {
+fn is_descendant(all: &BTreeMap<u32, ProcStat>, pid: u32, from: &[Option<u32>]) -> bool {
     let parents = std::iter::successors(Some(pid), |pid| all.get(pid).map(|stat| stat.parent));
     parents.take(ANCESTORS_MAX).any(|ancestor| from.contains(&Some(ancestor)))
 }
 
 /// Returns whether a process has the mark. Unreadable ones are another user's.
-fn bears(pid: u32, mark: &str) -> bool {
+fn has_marker(pid: u32, mark: &str) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     environment.split(|byte| *byte == 0).any(|entry| entry == mark.as_bytes())
 }
 
-fn all_processes() -> BTreeMap<u32, Stat> {
+fn all_processes() -> BTreeMap<u32, ProcStat> {
     let Ok(entries) = fs::read_dir("/proc") else { return BTreeMap::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(|pid| Some((pid, Stat::of(pid).ok()?))).collect_map()
+    pids.filter_map(|pid| Some((pid, ProcStat::read(pid).ok()?))).collect_map()
 }
 
 #[cfg(test)]
@@ -237,19 +238,19 @@ mod tests {
         assert_eq!(cgroup2_mount("1 2 0:3 / / rw - ext4 /dev/x rw"), None);
     }
 
-    fn sleeping(mark: Option<&Path>) -> std::process::Child {
+    fn spawn_sleep(mark: Option<&Path>) -> std::process::Child {
         let mut command = std::process::Command::new("sleep");
-        command.env_clear().envs(mark.map(|dir| (MARK, dir))).arg("60").spawn().unwrap()
+        command.env_clear().envs(mark.map(|dir| (MARKER_VAR, dir))).arg("60").spawn().unwrap()
     }
 
     #[test]
-    fn descent_and_mark_make_a_member_and_nothing_else_does() {
+    fn only_descendants_and_marked_processes_are_members() {
         let dir = Path::new("/nowhere/this test");
-        let (mut marked, mut plain) = (sleeping(Some(dir)), sleeping(None));
+        let (mut marked, mut plain) = (spawn_sleep(Some(dir)), spawn_sleep(None));
         let me = std::process::id();
-        let stranger = tree_members(Family { dir, first: None }, u32::MAX);
-        let child = tree_members(Family { dir, first: Some(plain.id()) }, u32::MAX);
-        let descended = tree_members(Family { dir, first: None }, me);
+        let stranger = tree_members(ProcessFamily { dir, main_pid: None }, u32::MAX);
+        let child = tree_members(ProcessFamily { dir, main_pid: Some(plain.id()) }, u32::MAX);
+        let descended = tree_members(ProcessFamily { dir, main_pid: None }, me);
         for child in [&mut marked, &mut plain] {
             child.kill().unwrap();
             child.wait().unwrap();
@@ -257,6 +258,6 @@ mod tests {
         assert_eq!(stranger, [marked.id()]);
         assert!(child.contains(&plain.id()));
         assert!(descended.contains(&plain.id()) && !descended.contains(&me));
-        assert!(tree_members(Family { dir, first: None }, u32::MAX).is_empty());
+        assert!(tree_members(ProcessFamily { dir, main_pid: None }, u32::MAX).is_empty());
     }
 }

@@ -18,24 +18,24 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::sleep;
 
-use super::identity::Identity;
+use super::event_loop::Shim;
+use super::identity::ProcessIdentity;
 use super::message::Containment;
-use super::server::{Desk, serve};
-use super::supervisor::Supervisor;
+use super::server::{Dispatcher, serve};
 use super::{SOCKET_FILE, launch};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 
 /// Name of a shim in `ps` and in systemd's messages; the kernel keeps 15 bytes.
 const PROCESS_NAME: &CStr = c"baton-shim";
 
 /// Size of `shim.log` in bytes from which on the shim's next start begins a new file.
-const OWN_LOG_BYTES_MAX: u64 = 1024 * 1024;
+const SHIM_LOG_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Pause between two checks whether the socket's file is still there.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests that may wait for the supervisor. Further clients wait in their connections.
-const QUESTIONS_MAX: usize = 16;
+const QUEUED_REQUESTS_MAX: usize = 16;
 
 /// Events by which a subscriber may be behind.
 const EVENTS_MAX: usize = 16;
@@ -49,17 +49,17 @@ const EVENTS_MAX: usize = 16;
 /// * `--spare-strays` lets further processes go on after the first one has ended by itself, until a stop;
 /// * `--launch` is how a shim starts a service.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let task = match Task::parse(args) {
-        Ok(task) => task,
+    let mode = match Mode::parse(args) {
+        Ok(mode) => mode,
         Err(error) => {
             eprintln!("shim: {error}");
             return ExitCode::from(2);
         }
     };
-    let done = match task {
-        Task::Launch => return launch::main(),
-        Task::Detach(options) => detach(&options),
-        Task::Serve(options) => run(&options),
+    let done = match mode {
+        Mode::Launch => return launch::main(),
+        Mode::Detach(options) => detach(&options),
+        Mode::Serve(options) => run(&options),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -70,7 +70,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-enum Task {
+enum Mode {
     Launch,
     Detach(Options),
     Serve(Options),
@@ -82,7 +82,7 @@ struct Options {
     spares_strays: bool,
 }
 
-impl Task {
+impl Mode {
     fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, String> {
         let mut args = args.into_iter();
         let (mut dir, mut detach, mut process_tree, mut spares_strays) =
@@ -105,10 +105,10 @@ impl Task {
 /// Starts the shim as a process that does not end with its starter: its parent is this process, which ends at
 /// once.
 fn detach(options: &Options) -> io::Result<()> {
-    keep_inherited_back()?;
+    close_inherited_on_exec()?;
     // This fails only for the leader of a process group, which is independent already.
     let _ = setsid();
-    Access::Private.directory(&options.dir)?;
+    FileAccess::Private.ensure_directory(&options.dir)?;
     let dir = fs::canonicalize(&options.dir)?;
     let mut command = Command::new("/proc/self/exe");
     command.arg0("baton").arg("shim").arg("--dir").arg(&dir).current_dir("/");
@@ -116,23 +116,23 @@ fn detach(options: &Options) -> io::Result<()> {
         command.arg("--process-tree");
     }
     command.args(options.spares_strays.then_some("--spare-strays"));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(own_log(&dir)?);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(open_shim_log(&dir)?);
     command.spawn()?;
     Ok(())
 }
 
-fn own_log(dir: &Path) -> io::Result<File> {
+fn open_shim_log(dir: &Path) -> io::Result<File> {
     let path = dir.join("shim.log");
-    let old = fs::metadata(&path).is_ok_and(|old| old.len() > OWN_LOG_BYTES_MAX);
+    let old = fs::metadata(&path).is_ok_and(|old| old.len() > SHIM_LOG_BYTES_MAX);
     if old {
         fs::rename(&path, dir.join("shim.log.1"))?;
     }
-    Access::Private.log_file(path)
+    FileAccess::Private.open_for_append(path)
 }
 
 /// Passes no inherited descriptors on to the shim, except stdin, stdout and stderr. A pipe that a shim holds
 /// for years would keep somebody waiting for its end.
-fn keep_inherited_back() -> io::Result<()> {
+fn close_inherited_on_exec() -> io::Result<()> {
     let entries = fs::read_dir("/proc/self/fd")?;
     let numbers = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let inherited: Vec<i32> = numbers.filter(|number| *number > 2).collect();
@@ -150,17 +150,17 @@ fn keep_inherited_back() -> io::Result<()> {
 fn run(options: &Options) -> io::Result<()> {
     // The shim was started through /proc/self/exe, and would be shown as `exe`.
     kernel::name_process(PROCESS_NAME)?;
-    Access::Private.directory(&options.dir)?;
+    FileAccess::Private.ensure_directory(&options.dir)?;
     let dir = fs::canonicalize(&options.dir)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
     let Some(_lock) = lock(&dir)? else {
         eprintln!("shim: another shim serves {}", dir.display());
         return Ok(());
     };
-    let me = Identity::of(std::process::id())?;
-    Access::Private
+    let me = ProcessIdentity::from_pid(std::process::id())?;
+    FileAccess::Private
         .write(dir.join("shim.pid"), format!("{} {} {}\n", me.pid, me.start_time, me.boot_id))?;
-    let containment = contain(&dir, options.process_tree);
+    let containment = set_up_containment(&dir, options.process_tree);
     kernel::adopt_orphans()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve_dir(
         dir,
@@ -171,7 +171,7 @@ fn run(options: &Options) -> io::Result<()> {
 
 fn lock(dir: &Path) -> io::Result<Option<File>> {
     let path = dir.join("shim.lock");
-    let file = Access::Private.log_file(path)?;
+    let file = FileAccess::Private.open_for_append(path)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
@@ -179,7 +179,7 @@ fn lock(dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-fn contain(dir: &Path, process_tree: bool) -> Containment {
+fn set_up_containment(dir: &Path, process_tree: bool) -> Containment {
     let containment = match process_tree {
         false => Containment::set_up(dir),
         true => Containment::ProcessTree { because: "--process-tree was given".to_owned() },
@@ -192,12 +192,12 @@ fn contain(dir: &Path, process_tree: bool) -> Containment {
 
 async fn serve_dir(dir: PathBuf, containment: Containment, spares_strays: bool) -> io::Result<()> {
     ignore_session_signals()?;
-    let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
+    let (requests, request_receiver) = mpsc::channel(QUEUED_REQUESTS_MAX);
     let (events, _) = broadcast::channel(EVENTS_MAX);
-    let supervisor = Supervisor::open(dir.clone(), containment, events.clone(), spares_strays)?;
+    let supervisor = Shim::open(dir.clone(), containment, events.clone(), spares_strays)?;
     let listener = bind(&dir)?;
-    let serving = tokio::spawn(serve_on(dir.clone(), listener, Desk { questions, events }));
-    supervisor.run(asked).await?;
+    let serving = tokio::spawn(serve_on(dir.clone(), listener, Dispatcher { requests, events }));
+    supervisor.run(request_receiver).await?;
     // The last answer is still on its way to the client.
     sleep(Duration::from_millis(50)).await;
     serving.abort();
@@ -205,26 +205,26 @@ async fn serve_dir(dir: PathBuf, containment: Containment, spares_strays: bool) 
 }
 
 /// Serves forever. Opens a new socket whenever somebody has removed the file of the last one.
-async fn serve_on(dir: PathBuf, mut listener: UnixListener, desk: Desk) {
+async fn serve_on(dir: PathBuf, mut listener: UnixListener, dispatcher: Dispatcher) {
     loop {
         let bound = inode(&dir);
         tokio::select! {
-            () = serve(listener, desk.clone()) => return,
-            () = replaced(&dir, bound) => {}
+            () = serve(listener, dispatcher.clone()) => return,
+            () = wait_until_replaced(&dir, bound) => {}
         }
         listener = loop {
             match bind(&dir) {
                 Ok(fresh) => break fresh,
-                Err(_) => sleep(LOOK_INTERVAL).await,
+                Err(_) => sleep(SOCKET_CHECK_INTERVAL).await,
             }
         };
     }
 }
 
 /// Returns when the socket's file was removed or replaced.
-async fn replaced(dir: &Path, bound: Option<u64>) {
+async fn wait_until_replaced(dir: &Path, bound: Option<u64>) {
     while inode(dir) == bound {
-        sleep(LOOK_INTERVAL).await;
+        sleep(SOCKET_CHECK_INTERVAL).await;
     }
 }
 
@@ -246,7 +246,7 @@ fn bind(dir: &Path) -> io::Result<UnixListener> {
 }
 
 /// Ignores the signals that the end of a session sends to all its processes, because a shim outlives it. For
-/// SIGTERM see [`Supervisor::run`].
+/// SIGTERM see [`Shim::run`].
 fn ignore_session_signals() -> io::Result<()> {
     for kind in [SignalKind::interrupt(), SignalKind::hangup()] {
         // A signal that tokio has a handler for has no other effect, even when nobody listens.

@@ -7,11 +7,12 @@ use baton_base::codec;
 use baton_base::id::ReleaseId;
 use serde::Serialize;
 
-use super::identity::Identity;
+use super::identity::ProcessIdentity;
 use super::message::{
-    Containment, Ended, Event, Exited, Refusal, Request, Response, Running, Start, State, Status,
+    Containment, ExitReport, ProcessExit, RunningService, ShimEvent, ShimRejection, ShimRequest,
+    ShimResponse, ShimServiceState, ShimStatus, StartParams,
 };
-use super::record::{Record, Started};
+use super::record::{ChildRecord, StartRecord};
 
 const GOLDEN: &str = include_str!("../../golden/shim.txt");
 
@@ -24,8 +25,8 @@ fn release() -> ReleaseId {
     ReleaseId([7; 32])
 }
 
-fn start() -> Start {
-    Start {
+fn start() -> StartParams {
+    StartParams {
         release: release(),
         version: "v1".parse().unwrap(),
         group: "web".parse().unwrap(),
@@ -35,13 +36,13 @@ fn start() -> Start {
     }
 }
 
-fn identity() -> Identity {
-    Identity { pid: 300, start_time: 70_000, boot_id: "b".to_owned() }
+fn identity() -> ProcessIdentity {
+    ProcessIdentity { pid: 300, start_time: 70_000, boot_id: "b".to_owned() }
 }
 
-fn exited(ended: Ended) -> Box<Exited> {
+fn exited(ended: ProcessExit) -> Box<ExitReport> {
     let (ran_for, last_lines) = (Duration::from_millis(1_500), vec!["bye".to_owned()]);
-    Box::new(Exited {
+    Box::new(ExitReport {
         release: release(),
         pid: 300,
         run: 2,
@@ -52,68 +53,76 @@ fn exited(ended: Ended) -> Box<Exited> {
     })
 }
 
-fn status(state: State, containment: Containment) -> Response {
+fn status(state: ShimServiceState, containment: Containment) -> ShimResponse {
     let shim_version = "0.1.0".to_owned();
-    Response::Status(Box::new(Status { shim_pid: 299, shim_version, state, containment }))
+    ShimResponse::Status(Box::new(ShimStatus { shim_pid: 299, shim_version, state, containment }))
 }
 
 fn requests() -> Vec<String> {
     vec![
-        line("Start", &Request::Start(Box::new(start()))),
-        line("Stop", &Request::Stop { signal: 15, grace: Duration::from_secs(10) }),
-        line("Status", &Request::Status),
-        line("Subscribe", &Request::Subscribe),
-        line("Tail", &Request::Tail { lines: 50 }),
+        line("Start", &ShimRequest::Start(Box::new(start()))),
+        line("Stop", &ShimRequest::Stop { signal: 15, grace: Duration::from_secs(10) }),
+        line("Status", &ShimRequest::Status),
+        line("Subscribe", &ShimRequest::Subscribe),
+        line("Tail", &ShimRequest::Tail { lines: 50 }),
     ]
 }
 
 fn responses() -> Vec<String> {
     let version = "v1".parse().unwrap();
     let running_for = Duration::from_secs(9);
-    let running =
-        Running { release: release(), version, pid: 300, run: 2, running_for, adopted: true };
+    let running = RunningService {
+        release: release(),
+        version,
+        pid: 300,
+        run: 2,
+        running_for,
+        adopted: true,
+    };
     let cgroup = || Containment::Cgroup("/c".into());
     let tree = Containment::ProcessTree { because: "none".to_owned() };
     vec![
-        line("Started", &Response::Started { pid: 300 }),
-        line("Stopped", &Response::Stopped(Some(exited(Ended::Code(1))))),
-        line("Stopped never ran", &Response::Stopped(None)),
-        line("Idle", &status(State::Idle, tree)),
-        line("Running", &status(State::Running(running.clone()), cgroup())),
-        line("Ending", &status(State::Ending(running), cgroup())),
-        line("Exited", &status(State::Exited(exited(Ended::Signal(9))), cgroup())),
-        line("Lines", &Response::Lines(vec!["one".to_owned()])),
-        line("event Exited", &Event::Exited(exited(Ended::Unknown))),
+        line("Started", &ShimResponse::Started { pid: 300 }),
+        line("Stopped", &ShimResponse::Stopped(Some(exited(ProcessExit::Code(1))))),
+        line("Stopped never ran", &ShimResponse::Stopped(None)),
+        line("Idle", &status(ShimServiceState::Idle, tree)),
+        line("Running", &status(ShimServiceState::Running(running.clone()), cgroup())),
+        line("Ending", &status(ShimServiceState::Ending(running), cgroup())),
+        line("Exited", &status(ShimServiceState::Exited(exited(ProcessExit::Signal(9))), cgroup())),
+        line("Lines", &ShimResponse::Lines(vec!["one".to_owned()])),
+        line("event Exited", &ShimEvent::Exited(exited(ProcessExit::Unknown))),
     ]
 }
 
-fn refusals() -> Vec<String> {
+fn rejections() -> Vec<String> {
     let (release, pid) = (release(), 300);
     let all = [
-        Refusal::AlreadyRunning { release, pid },
-        Refusal::StillEnding { release, pid },
-        Refusal::Unkillable(2),
-        Refusal::BadSignal(99),
-        Refusal::CannotStart("no".to_owned()),
-        Refusal::CannotRead("no".to_owned()),
-        Refusal::Busy,
-        Refusal::Strays(2),
+        ShimRejection::AlreadyRunning { release, pid },
+        ShimRejection::StillEnding { release, pid },
+        ShimRejection::Unkillable(2),
+        ShimRejection::BadSignal(99),
+        ShimRejection::CannotStart("no".to_owned()),
+        ShimRejection::CannotRead("no".to_owned()),
+        ShimRejection::Busy,
+        ShimRejection::Strays(2),
     ];
-    all.into_iter().map(|it| line(&format!("Refused {}", it), &Response::Refused(it))).collect()
+    all.into_iter()
+        .map(|rejection| line(&format!("Refused {}", rejection), &ShimResponse::Refused(rejection)))
+        .collect()
 }
 
 fn records() -> Vec<String> {
     let (at, containment) = (Duration::from_secs(9), Containment::Cgroup("/c".into()));
-    let started = Started { start: start(), run: 2, identity: identity(), at, containment };
+    let started = StartRecord { start: start(), run: 2, identity: identity(), at, containment };
     vec![
-        line("record Started", &Record::Started(Box::new(started))),
-        line("record Exited", &Record::Exited(exited(Ended::Code(0)))),
+        line("record Started", &ChildRecord::Started(Box::new(started))),
+        line("record Exited", &ChildRecord::Exited(exited(ProcessExit::Code(0)))),
     ]
 }
 
 #[test]
-fn what_is_said_and_written_keeps_its_form() {
-    let found = [requests(), responses(), refusals(), records()].concat().concat();
+fn messages_and_records_keep_their_encoding() {
+    let found = [requests(), responses(), rejections(), records()].concat().concat();
     assert!(
         found == GOLDEN,
         "the format has changed, and shims of another version run beside this daemon: add variants at \

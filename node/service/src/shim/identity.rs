@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Process, identified by its id, its start time and the boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct ProcessIdentity {
     /// Process id.
     pub pid: u32,
     /// Start time in clock ticks since the boot.
@@ -18,13 +18,13 @@ pub struct Identity {
     pub boot_id: String,
 }
 
-impl Identity {
+impl ProcessIdentity {
     /// Returns the identity of the process that has this id now.
     ///
     /// # Errors
     /// There is no such process, or `/proc` cannot be read.
-    pub fn of(pid: u32) -> io::Result<Self> {
-        Ok(Self { pid, start_time: Stat::of(pid)?.start_time, boot_id: boot_id()? })
+    pub fn from_pid(pid: u32) -> io::Result<Self> {
+        Ok(Self { pid, start_time: ProcStat::read(pid)?.start_time, boot_id: boot_id()? })
     }
 
     /// Opens a handle on the process; `None` if it has ended.
@@ -39,8 +39,10 @@ impl Identity {
             return Ok(None);
         }
         let Some(handle) = open_pidfd(self.pid)? else { return Ok(None) };
-        match Stat::of(self.pid) {
-            Ok(stat) if stat.start_time == self.start_time && !stat.has_ended() => Ok(Some(handle)),
+        match ProcStat::read(self.pid) {
+            Ok(stat) if stat.start_time == self.start_time && !stat.has_exited() => {
+                Ok(Some(handle))
+            }
             Ok(_) => Ok(None),
             Err(error) if is_gone(&error) => Ok(None),
             Err(error) => Err(error),
@@ -63,14 +65,14 @@ pub(super) fn to_pid(pid: u32) -> Option<Pid> {
 }
 
 /// Fields of `/proc/PID/stat` that matter here.
-pub(super) struct Stat {
+pub(super) struct ProcStat {
     pub state: char,
     pub parent: u32,
     pub start_time: u64,
 }
 
-impl Stat {
-    pub fn of(pid: u32) -> io::Result<Self> {
+impl ProcStat {
+    pub fn read(pid: u32) -> io::Result<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         Self::parse(&text).ok_or_else(|| io::Error::other("/proc/PID/stat has another form"))
     }
@@ -88,7 +90,7 @@ impl Stat {
     }
 
     /// Returns whether the process is dead, even if not reaped yet.
-    pub fn has_ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         matches!(self.state, 'Z' | 'X' | 'x')
     }
 }
@@ -108,19 +110,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_itself_and_not_its_successor() {
-        let me = Identity::of(std::process::id()).unwrap();
+    fn identity_does_not_match_a_reused_pid_or_another_boot() {
+        let me = ProcessIdentity::from_pid(std::process::id()).unwrap();
         assert!(me.open().unwrap().is_some());
-        let other_incarnation = Identity { start_time: me.start_time + 1, ..me.clone() };
+        let other_incarnation = ProcessIdentity { start_time: me.start_time + 1, ..me.clone() };
         assert!(other_incarnation.open().unwrap().is_none());
-        let other_boot = Identity { boot_id: "another".into(), ..me };
+        let other_boot = ProcessIdentity { boot_id: "another".into(), ..me };
         assert!(other_boot.open().unwrap().is_none());
     }
 
     #[test]
-    fn a_name_with_brackets_and_blanks_confuses_nobody() {
+    fn stat_parses_a_name_with_parentheses_and_spaces() {
         let tail = (0..16).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
-        let stat = Stat::parse(&format!("7 (a) b) S 5 6 8 {tail}")).unwrap();
+        let stat = ProcStat::parse(&format!("7 (a) b) S 5 6 8 {tail}")).unwrap();
         assert_eq!((stat.state, stat.parent, stat.start_time), ('S', 5, 15));
     }
 }

@@ -15,30 +15,30 @@ use std::process::{Command, ExitCode, Stdio};
 use baton_base::codec;
 use serde::{Deserialize, Serialize};
 
-use super::containment::MARK;
-use super::message::Start;
-use baton_host::program;
+use super::containment::MARKER_VAR;
+use super::message::StartParams;
+use baton_host::executable;
 
 /// Exit code of a service whose program cannot be run, as in shells.
 const CANNOT_RUN: u8 = 127;
 
 /// Message from the shim to the launcher.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Launch {
+pub(super) struct LaunchMessage {
     /// File to write `0` to, to enter the service's cgroup.
     pub entrance: Option<PathBuf>,
-    pub start: Start,
+    pub start: StartParams,
 }
 
 /// Becomes the service. Returns only if that fails. The reason goes to stderr, which is the service's output.
 pub(super) fn main() -> ExitCode {
     let mut bytes = Vec::new();
     let read = io::stdin().lock().read_to_end(&mut bytes);
-    let Ok(launch) = codec::decode::<Launch>(&bytes) else {
+    let Ok(launch) = codec::decode::<LaunchMessage>(&bytes) else {
         // The shim died before it sent the service to start, so there is nobody to tell.
         return ExitCode::from(CANNOT_RUN);
     };
-    let failed = read.and_then(|_| become_service(&launch));
+    let failed = read.and_then(|_| exec_service(&launch));
     if let Err(error) = failed {
         let program = launch.start.command.first().map_or("nothing", String::as_str);
         eprintln!("baton: cannot run {program}: {error}");
@@ -46,26 +46,26 @@ pub(super) fn main() -> ExitCode {
     ExitCode::from(CANNOT_RUN)
 }
 
-fn become_service(launch: &Launch) -> io::Result<()> {
+fn exec_service(launch: &LaunchMessage) -> io::Result<()> {
     rustix::process::setsid()?;
-    if let Some(entrance) = &launch.entrance {
-        fs::write(entrance, "0")?;
+    if let Some(procs_file) = &launch.entrance {
+        fs::write(procs_file, "0")?;
     }
     let start = &launch.start;
     let tree = fs::canonicalize(&start.tree)?;
     let empty = || io::Error::other("the command is empty");
     let (name, arguments) = start.command.split_first().ok_or_else(empty)?;
-    let mut command = Command::new(program::resolve(&tree, name));
+    let mut command = Command::new(executable::resolve(&tree, name));
     command.arg0(name).args(arguments).current_dir(&tree);
     command.stdin(Stdio::null()).env_clear().envs(environment(start));
     Err(command.exec())
 }
 
-fn environment(start: &Start) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::from(program::environment());
+fn environment(start: &StartParams) -> BTreeMap<String, String> {
+    let mut env = BTreeMap::from(executable::environment());
     env.extend(start.env.clone());
     // The shim finds its service's processes by this variable.
-    env.extend(std::env::var(MARK).map(|mark| (MARK.to_owned(), mark)));
+    env.extend(std::env::var(MARKER_VAR).map(|mark| (MARKER_VAR.to_owned(), mark)));
     env.insert("BATON_RELEASE".to_owned(), start.release.to_string());
     env.insert("BATON_VERSION".to_owned(), start.version.to_string());
     env.insert("BATON_GROUP".to_owned(), start.group.to_string());

@@ -2,7 +2,7 @@
 //!
 //! A frame is its length (4 bytes, big-endian) and then a value in the format of
 //! [`codec`](baton_base::codec), which begins with a version byte. A connection carries one request at a
-//! time, each with one [`Response`]. After [`Request::Subscribe`] it carries only [`Event`]s. Newer daemons
+//! time, each with one [`ShimResponse`]. After [`ShimRequest::Subscribe`] it carries only [`ShimEvent`]s. Newer daemons
 //! talk to older shims, so the enums only grow at the end.
 
 use std::collections::BTreeMap;
@@ -20,14 +20,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// Lines of output that the report of an exit carries.
 pub const LAST_LINES: usize = 50;
 
-/// Lines that one [`Request::Tail`] may ask for.
+/// Lines that one [`ShimRequest::Tail`] may ask for.
 pub const TAIL_LINES_MAX: u32 = 10_000;
 
 /// Request of a daemon to a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum ShimRequest {
     /// Starts the service. A second request with the same content does nothing.
-    Start(Box<Start>),
+    Start(Box<StartParams>),
     /// Ends the service: `signal` first, and after `grace` SIGKILL for all that is left.
     Stop {
         /// Number of the signal.
@@ -37,7 +37,7 @@ pub enum Request {
     },
     /// Asks for the status.
     Status,
-    /// Answered with [`Response::Status`]. Then the connection carries [`Event`]s.
+    /// Answered with [`ShimResponse::Status`]. Then the connection carries [`ShimEvent`]s.
     Subscribe,
     /// Asks for the last lines that the service wrote, at most [`TAIL_LINES_MAX`].
     Tail {
@@ -50,7 +50,7 @@ pub enum Request {
 
 /// Parameters of a start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct StartParams {
     /// Release, passed to the service as `BATON_RELEASE`.
     pub release: ReleaseId,
     /// Version of the release, passed as `BATON_VERSION`.
@@ -69,34 +69,34 @@ pub struct Start {
 
 /// Answer of a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Response {
+pub enum ShimResponse {
     /// The service is running.
     Started {
         /// Process id.
         pid: u32,
     },
     /// The service has ended, with all that it had started. `None` if it has never run.
-    Stopped(Option<Box<Exited>>),
+    Stopped(Option<Box<ExitReport>>),
     /// Current status.
-    Status(Box<Status>),
+    Status(Box<ShimStatus>),
     /// Lines of output, the oldest first.
     Lines(Vec<String>),
     /// The request was refused, and nothing was done.
-    Refused(Refusal),
+    Refused(ShimRejection),
     /// Number of the processes that are left.
     Strays(u32),
 }
 
 /// Event that a shim sends to its subscribers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Event {
+pub enum ShimEvent {
     /// The service has ended, by itself or on request.
-    Exited(Box<Exited>),
+    Exited(Box<ExitReport>),
 }
 
 /// Reason why a shim refuses a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum ShimRejection {
     /// Another release is already running, or the same one with other parameters.
     #[error("release {} is running already, as process {pid}", .release.short())]
     AlreadyRunning {
@@ -136,7 +136,7 @@ pub enum Refusal {
 
 /// End of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ended {
+pub enum ProcessExit {
     /// Exited with this code.
     Code(i32),
     /// Ended by this signal.
@@ -145,7 +145,7 @@ pub enum Ended {
     Unknown,
 }
 
-impl std::fmt::Display for Ended {
+impl std::fmt::Display for ProcessExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exit code {code}"),
@@ -157,7 +157,7 @@ impl std::fmt::Display for Ended {
 
 /// Report on the end of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exited {
+pub struct ExitReport {
     /// Release that was running.
     pub release: ReleaseId,
     /// Process id.
@@ -165,7 +165,7 @@ pub struct Exited {
     /// Number of this start in the shim's directory, counted from 1.
     pub run: u64,
     /// How the first process ended.
-    pub ended: Ended,
+    pub ended: ProcessExit,
     /// Whether the service had been asked to end.
     pub asked: bool,
     /// Time for which the service ran.
@@ -176,7 +176,7 @@ pub struct Exited {
 
 /// Service that is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningService {
     /// Release that is running.
     pub release: ReleaseId,
     /// Version of the release.
@@ -193,15 +193,15 @@ pub struct Running {
 
 /// State of a shim's service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum ShimServiceState {
     /// Nothing was ever started.
     Idle,
     /// The service is running.
-    Running(Running),
+    Running(RunningService),
     /// The service was asked to end, or has ended and left processes that are being ended.
-    Ending(Running),
+    Ending(RunningService),
     /// The service has ended.
-    Exited(Box<Exited>),
+    Exited(Box<ExitReport>),
 }
 
 /// Method to hold a service's processes together, so that all of them can be ended.
@@ -218,13 +218,13 @@ pub enum Containment {
 
 /// Status of a shim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct ShimStatus {
     /// Process id of the shim.
     pub shim_pid: u32,
     /// Version of baton that the shim belongs to.
     pub shim_version: String,
     /// State of the service.
-    pub state: State,
+    pub state: ShimServiceState,
     /// How the service's processes are held together.
     pub containment: Containment,
 }

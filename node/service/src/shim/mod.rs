@@ -22,23 +22,23 @@
 //!
 //! The shim never restarts a child by itself. It reports the end, and the daemon decides.
 
-mod alive;
 mod child;
+pub mod client;
 mod containment;
 mod entry;
-pub mod exec;
+mod event_loop;
 #[cfg(test)]
 mod golden;
 mod identity;
 mod launch;
+mod live_service;
 pub mod message;
 mod output;
 mod record;
 mod server;
-mod supervisor;
 
 /// Name of the socket in a shim's directory.
 pub const SOCKET_FILE: &str = "shim.sock";
 
 pub use entry::main;
-pub use identity::Identity;
+pub use identity::ProcessIdentity;

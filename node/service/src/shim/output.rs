@@ -11,7 +11,7 @@ use tokio::net::unix::pipe;
 
 use super::message::LAST_LINES;
 use crate::logs::{self, LOG_FILE, LOG_FILE_OLD};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 
 /// Largest size of a log file in bytes. There are two files, so a service takes up to twice this on disk.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -31,14 +31,14 @@ const READ_BYTES: usize = 64 * 1024;
 const DRAIN_BYTES_MAX: usize = 2 * PIPE_BYTES;
 
 /// Output of the service.
-pub(super) struct Output {
+pub(super) struct ServiceOutput {
     fifo: PathBuf,
     pipe: pipe::Receiver,
     log: Log,
     buffer: Vec<u8>,
 }
 
-impl Output {
+impl ServiceOutput {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let fifo = dir.join("output.fifo");
         match kernel::make_pipe(&fifo) {
@@ -88,8 +88,8 @@ impl Output {
     }
 
     /// Forgets the last lines, because they are another run's.
-    pub fn begin_run(&mut self) {
-        self.log.last = Ring::default();
+    pub fn clear_last_lines(&mut self) {
+        self.log.last = LineRing::default();
     }
 
     pub fn last_lines(&self) -> Vec<String> {
@@ -101,8 +101,8 @@ struct Log {
     dir: PathBuf,
     file: File,
     size: u64,
-    last: Ring,
-    complained: bool,
+    last: LineRing,
+    has_reported_error: bool,
     mid_line: bool,
 }
 
@@ -110,27 +110,34 @@ impl Log {
     fn open(dir: &Path) -> io::Result<Self> {
         let file = open_log(&dir.join(LOG_FILE))?;
         let size = file.metadata()?.len();
-        let mut last = Ring::default();
+        let mut last = LineRing::default();
         for line in logs::tail(dir, LAST_LINES).unwrap_or_default() {
-            last.take(line.as_bytes());
-            last.take(b"\n");
+            last.push(line.as_bytes());
+            last.push(b"\n");
         }
-        Ok(Self { dir: dir.to_owned(), file, size, last, complained: false, mid_line: false })
+        Ok(Self {
+            dir: dir.to_owned(),
+            file,
+            size,
+            last,
+            has_reported_error: false,
+            mid_line: false,
+        })
     }
 
     /// Writes to the log. A full disk costs only lines, because the service must not wait.
     fn write(&mut self, bytes: &[u8]) {
-        self.last.take(bytes);
+        self.last.push(bytes);
         let written = self.rotate_for(bytes.len()).and_then(|()| self.file.write_all(bytes));
         match written {
             Ok(()) => {
                 self.size = self.size.saturating_add(bytes.len() as u64);
-                self.complained = false;
+                self.has_reported_error = false;
                 self.mid_line = bytes.last().is_some_and(|byte| *byte != b'\n');
             }
-            Err(error) if !self.complained => {
+            Err(error) if !self.has_reported_error => {
                 eprintln!("shim: output is lost: {error}");
-                self.complained = true;
+                self.has_reported_error = true;
             }
             Err(_) => {}
         }
@@ -163,26 +170,26 @@ impl Log {
 }
 
 fn open_log(path: &Path) -> io::Result<File> {
-    Access::Private.log_file(path)
+    FileAccess::Private.open_for_append(path)
 }
 
 /// Last lines of output, and the one that is being written.
 #[derive(Default)]
-struct Ring {
+struct LineRing {
     lines: VecDeque<String>,
     partial: Vec<u8>,
 }
 
-impl Ring {
-    fn take(&mut self, bytes: &[u8]) {
+impl LineRing {
+    fn push(&mut self, bytes: &[u8]) {
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let (text, ended) = match piece.strip_suffix(b"\n") {
+            let (text, is_complete) = match piece.strip_suffix(b"\n") {
                 Some(text) => (text, true),
                 None => (piece, false),
             };
             let room = LINE_BYTES_MAX.saturating_sub(self.partial.len());
             self.partial.extend(text.iter().take(room));
-            if ended {
+            if is_complete {
                 self.end_line();
             }
         }
@@ -212,11 +219,11 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_kept_and_long_ones_cut() {
-        let mut ring = Ring::default();
+        let mut ring = LineRing::default();
         for n in 0..60 {
-            ring.take(format!("line {n}\n").as_bytes());
+            ring.push(format!("line {n}\n").as_bytes());
         }
-        ring.take(&[b'x'; 5_000]);
+        ring.push(&[b'x'; 5_000]);
         let lines = ring.lines();
         assert_eq!(lines.len(), LAST_LINES);
         assert_eq!(lines.first().unwrap(), "line 11");

@@ -12,35 +12,35 @@ use std::time::Duration;
 use baton_base::codec;
 use serde::{Deserialize, Serialize};
 
-use super::identity::Identity;
-use super::message::{Containment, Exited, Start};
-use baton_files::access::Access;
-use baton_files::file::Replacement;
+use super::identity::ProcessIdentity;
+use super::message::{Containment, ExitReport, StartParams};
+use baton_files::access::FileAccess;
+use baton_files::file::AtomicWriter;
 
 /// Service of a directory, as it was last known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Record {
+pub(super) enum ChildRecord {
     /// The service was started.
-    Started(Box<Started>),
+    Started(Box<StartRecord>),
     /// The service has ended.
-    Exited(Box<Exited>),
+    Exited(Box<ExitReport>),
 }
 
 /// Start of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Started {
-    pub start: Start,
+pub(super) struct StartRecord {
+    pub start: StartParams,
     pub run: u64,
-    pub identity: Identity,
+    pub identity: ProcessIdentity,
     /// Time of the start, since the boot.
     pub at: Duration,
     pub containment: Containment,
 }
 
-impl Record {
+impl ChildRecord {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         // No process of the record outlasts a power cut.
-        let replacement = Replacement { access: Some(Access::Private), is_durable: false };
+        let replacement = AtomicWriter { access: Some(FileAccess::Private), is_durable: false };
         replacement.write(&dir.join("record"), &codec::encode(self))
     }
 

@@ -9,67 +9,67 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot};
 use tokio::time::sleep;
 
-use super::message::{Event, Request, Response, read_frame, write_frame};
-use super::supervisor::Question;
+use super::event_loop::PendingRequest;
+use super::message::{ShimEvent, ShimRequest, ShimResponse, read_frame, write_frame};
 
 /// Connections that are served at the same time. The daemon needs three, and more are a mistake.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The pause after a connection could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Channels by which connections reach the supervisor.
 #[derive(Clone)]
-pub(super) struct Desk {
-    pub questions: mpsc::Sender<Question>,
-    pub events: broadcast::Sender<Event>,
+pub(super) struct Dispatcher {
+    pub requests: mpsc::Sender<PendingRequest>,
+    pub events: broadcast::Sender<ShimEvent>,
 }
 
 /// Accepts connections forever.
-pub(super) async fn serve(listener: UnixListener, desk: Desk) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+pub(super) async fn serve(listener: UnixListener, dispatcher: Dispatcher) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
             // Without free descriptors, other connections have to end first.
-            sleep(ACCEPT_PAUSE).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        let desk = desk.clone();
+        let dispatcher = dispatcher.clone();
         tokio::spawn(async move {
             // After an error the daemon has gone or has sent nonsense. It will connect again.
-            let _ = desk.converse(stream).await;
-            drop(place);
+            let _ = dispatcher.serve_connection(stream).await;
+            drop(permit);
         });
     }
 }
 
-impl Desk {
-    async fn converse(&self, mut stream: UnixStream) -> io::Result<()> {
+impl Dispatcher {
+    async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         loop {
-            let request: Request = read_frame(&mut stream).await?;
+            let request: ShimRequest = read_frame(&mut stream).await?;
             // The subscription comes first, so that no event is lost between the status and the first event.
-            let events = matches!(request, Request::Subscribe).then(|| self.events.subscribe());
-            let response = self.ask(request).await?;
+            let events = matches!(request, ShimRequest::Subscribe).then(|| self.events.subscribe());
+            let response = self.dispatch(request).await?;
             write_frame(&mut stream, &response).await?;
             if let Some(events) = events {
-                return tell_events(stream, events).await;
+                return stream_events(stream, events).await;
             }
         }
     }
 
-    async fn ask(&self, request: Request) -> io::Result<Response> {
+    async fn dispatch(&self, request: ShimRequest) -> io::Result<ShimResponse> {
         let (reply, response) = oneshot::channel();
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.questions.send((request, reply)).await.map_err(|_| gone(()))?;
+        self.requests.send((request, reply)).await.map_err(|_| gone(()))?;
         response.await.map_err(|_| gone(()))
     }
 }
 
 /// Sends events. A subscriber that is too slow is disconnected. On return it gets the status, which says more.
-async fn tell_events(
+async fn stream_events(
     mut stream: UnixStream,
-    mut events: broadcast::Receiver<Event>,
+    mut events: broadcast::Receiver<ShimEvent>,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = stream.split();
     loop {

@@ -15,8 +15,8 @@ use baton_rollout::cluster::singleton_lease::SingletonLease;
 use baton_spec::service::ProcessSpec;
 
 use super::launch::{Audience, Launch};
-use super::settings::SettingsFiles;
-use super::shim::message::Start;
+use super::settings_hashes::SettingsFiles;
+use super::shim::message::StartParams;
 use baton_host::user::ProcessUser;
 
 /// State of a service's process.
@@ -33,24 +33,24 @@ pub enum ProcessState {
     /// The process has ended too often, and the supervisor does not start it again.
     GivenUp(String),
     /// A person has stopped the service. The text says how to start it again.
-    SwitchedOff(String),
+    StoppedByAdmin(String),
 }
 
 /// Owner of a service's process.
 pub trait Supervisor: Send + Sync + 'static {
     /// Returns the present state. This waits until the state is known: a service that works must not count as gone
     /// because its supervisor does not answer.
-    fn find(&mut self) -> impl Future<Output = ProcessState> + Send;
+    fn current_state(&mut self) -> impl Future<Output = ProcessState> + Send;
 
     /// Starts the release to which the slot's link points. Returns once its process runs, or why none does.
     fn start(
         &mut self,
-        start: &Start,
+        start: &StartParams,
         audience: Audience,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Renews the programs of its own that serve a release of files, which the directory now shows.
-    fn follow_files(&mut self, _: &Launch) -> impl Future<Output = Result<(), String>> + Send {
+    fn on_files_switched(&mut self, _: &Launch) -> impl Future<Output = Result<(), String>> + Send {
         async { Ok(()) }
     }
 
@@ -63,7 +63,7 @@ pub trait Supervisor: Send + Sync + 'static {
 
     /// Returns the state of the workers of a release. If its instance `is_in_use`, this first replaces
     /// the workers of another release. Those with `once` start and count only with the `seat`.
-    fn tend_workers(
+    fn reconcile_workers(
         &mut self,
         launch: &Launch,
         is_in_use: bool,
@@ -71,10 +71,10 @@ pub trait Supervisor: Send + Sync + 'static {
     ) -> impl Future<Output = WorkerState> + Send;
 
     /// Has the workers restarted when they are next tended, even if they run the same release.
-    fn renew_workers(&mut self);
+    fn request_worker_restart(&mut self);
 
     /// Returns the id of the service's main process.
-    fn process(&self) -> Option<u32>;
+    fn main_pid(&self) -> Option<u32>;
 
     /// Returns the files from which the service gets settings, besides its release; `None` if that is not known.
     fn settings_files(&mut self) -> impl Future<Output = Option<SettingsFiles>> + Send;
@@ -87,7 +87,7 @@ pub trait Supervisor: Send + Sync + 'static {
     fn shut_down(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
     /// Waits for the next change that nobody here has asked for. Can be canceled at any time without loss.
-    fn change(&mut self) -> impl Future<Output = ProcessState> + Send;
+    fn next_change(&mut self) -> impl Future<Output = ProcessState> + Send;
 }
 
 /// Runs work on a thread that may block.

@@ -12,12 +12,12 @@ use tokio::sync::mpsc;
 
 use super::shim_workers::ShimWorkers;
 use super::{ProcessState, Supervisor};
-use crate::attempts::Attempts;
 use crate::launch::{Audience, Launch};
-use crate::secrets::Secrets;
-use crate::settings::SettingsFiles;
-use crate::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
-use crate::shim::message::{Exited, Start, State};
+use crate::retry::Retry;
+use crate::secrets::SecretRedactor;
+use crate::settings_hashes::SettingsFiles;
+use crate::shim::client::{ServiceHandle, ShimCommand, ShimError, ShimUpdate};
+use crate::shim::message::{ExitReport, ShimServiceState, StartParams};
 use baton_host::user::ProcessUser;
 
 /// Service that a shim runs.
@@ -27,9 +27,9 @@ pub(crate) struct ShimSupervisor {
     /// Release and id of the process.
     running: Option<(ReleaseId, u32)>,
     /// Events of the shim, subscribed to once it has answered.
-    news: Option<mpsc::Receiver<News>>,
+    events: Option<mpsc::Receiver<ShimUpdate>>,
     workers: ShimWorkers,
-    secrets: Secrets,
+    secrets: SecretRedactor,
 }
 
 impl ShimSupervisor {
@@ -38,24 +38,24 @@ impl ShimSupervisor {
         group: GroupName,
         dir: PathBuf,
         directory: PathBuf,
-        program: ShimProgram,
-        secrets: Secrets,
+        program: ShimCommand,
+        secrets: SecretRedactor,
     ) -> Self {
         let workers =
             ShimWorkers::new(group.clone(), dir.with_file_name(""), directory, program.clone());
         let handle = ServiceHandle::new(dir, program);
-        Self { group, handle, running: None, news: None, workers, secrets }
+        Self { group, handle, running: None, events: None, workers, secrets }
     }
 
     /// Returns how the process has ended by itself, if the news say so.
-    fn ended(&mut self, news: News) -> Option<String> {
-        let exited = match news {
-            News::Exited(exited) => exited,
-            News::Connected(status) => match status.state {
-                State::Exited(exited) => exited,
+    fn unexpected_exit(&mut self, event: ShimUpdate) -> Option<String> {
+        let exited = match event {
+            ShimUpdate::Exited(exited) => exited,
+            ShimUpdate::Connected(status) => match status.state {
+                ShimServiceState::Exited(exited) => exited,
                 _ => return None,
             },
-            News::Lost(error) => {
+            ShimUpdate::Disconnected(error) => {
                 tracing::warn!(group = %self.group, error, "the service's shim is away");
                 return None;
             }
@@ -65,24 +65,24 @@ impl ShimSupervisor {
         // A stop on request has already been reported.
         (ours && !exited.asked).then(|| {
             self.running = None;
-            in_words(&exited, &self.secrets)
+            describe_exit(&exited, &self.secrets)
         })
     }
 }
 
 impl Supervisor for ShimSupervisor {
-    async fn find(&mut self) -> ProcessState {
-        let mut attempts = Attempts::new(&self.group, "asking the service's shim what runs");
+    async fn current_state(&mut self) -> ProcessState {
+        let mut attempts = Retry::new(&self.group, "asking the service's shim what runs");
         let status = loop {
             match self.handle.ensure_shim().await {
                 Ok(status) => break status,
-                Err(error) => attempts.failed(&error).await,
+                Err(error) => attempts.wait_after_failure(&error).await,
             }
         };
-        attempts.succeeded();
-        self.news = Some(self.handle.events());
+        attempts.log_success();
+        self.events = Some(self.handle.events());
         match status.state {
-            State::Running(running) => {
+            ShimServiceState::Running(running) => {
                 self.running = Some((running.release, running.pid));
                 ProcessState::Running(running.release)
             }
@@ -92,71 +92,74 @@ impl Supervisor for ShimSupervisor {
 
     /// Repeats the request until the result is known. An answer can be lost, for example while the host sleeps, and a
     /// running service must not be reported as failed.
-    async fn start(&mut self, start: &Start, _: Audience) -> Result<(), String> {
+    async fn start(&mut self, start: &StartParams, _: Audience) -> Result<(), String> {
         if start.command.is_empty() {
             return Err(
                 "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
             );
         }
-        let mut attempts = Attempts::new(&self.group, "starting the service");
-        let mut open = false;
-        self.workers.renew();
-        let ended = loop {
-            let ended = self.handle.start(start.clone()).await;
-            open |= matches!(ended, Err(ExecError::Timeout(_) | ExecError::Lost(_)));
-            match ended {
+        let mut attempts = Retry::new(&self.group, "starting the service");
+        let mut is_outcome_unknown = false;
+        self.workers.request_restart();
+        let result = loop {
+            let result = self.handle.start(start.clone()).await;
+            is_outcome_unknown |=
+                matches!(result, Err(ShimError::Timeout(_) | ShimError::Disconnected(_)));
+            match result {
                 Err(
-                    error @ (ExecError::Timeout(_) | ExecError::Lost(_) | ExecError::NoShim { .. }),
-                ) if open => {
-                    attempts.failed(&error).await;
+                    error @ (ShimError::Timeout(_)
+                    | ShimError::Disconnected(_)
+                    | ShimError::StartFailed { .. }),
+                ) if is_outcome_unknown => {
+                    attempts.wait_after_failure(&error).await;
                 }
-                ended => break ended,
+                result => break result,
             }
         };
-        attempts.succeeded();
-        self.running = Some((start.release, ended.map_err(|error| error.to_string())?));
+        attempts.log_success();
+        self.running = Some((start.release, result.map_err(|error| error.to_string())?));
         Ok(())
     }
 
     async fn stop(&mut self, run: &ProcessSpec) -> String {
-        let mut attempts = Attempts::new(&self.group, "stopping the service");
+        let mut attempts = Retry::new(&self.group, "stopping the service");
         let exited = loop {
             match self.handle.stop(run.signal(), run.stop_timeout).await {
                 Ok(exited) => break exited,
-                Err(error) => attempts.failed(&error).await,
+                Err(error) => attempts.wait_after_failure(&error).await,
             }
         };
-        attempts.succeeded();
+        attempts.log_success();
         self.running = None;
-        exited.map_or_else(|| "stopped".to_owned(), |it| in_words(&it, &self.secrets))
+        exited.map_or_else(|| "stopped".to_owned(), |it| describe_exit(&it, &self.secrets))
     }
 
     async fn retire(&mut self, run: &ProcessSpec) {
         self.stop(run).await;
     }
 
-    async fn tend_workers(
+    async fn reconcile_workers(
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<SingletonLease>,
+        lease: Option<SingletonLease>,
     ) -> WorkerState {
         match is_in_use {
             true => self
                 .workers
-                .tend(launch, &self.secrets, seat.is_some())
+                .reconcile(launch, &self.secrets, lease.is_some())
                 .await
-                .unwrap_or_else(|it| WorkerState::Failed(format!("a worker: {it}"))),
+                .unwrap_or_else(|error| WorkerState::Failed(format!("a worker: {error}"))),
             false if launch.spec.workers.is_empty() => WorkerState::Running,
             false => WorkerState::Replacing,
         }
     }
 
-    fn renew_workers(&mut self) {
-        self.workers.renew();
+    fn request_worker_restart(&mut self) {
+        self.workers.request_restart();
     }
 
-    fn process(&self) -> Option<u32> {
+    fn main_pid(&self) -> Option<u32> {
         self.running.map(|(_, process)| process)
     }
 
@@ -175,14 +178,14 @@ impl Supervisor for ShimSupervisor {
         self.workers.shut_down().await;
     }
 
-    async fn change(&mut self) -> ProcessState {
+    async fn next_change(&mut self) -> ProcessState {
         loop {
-            let news = match &mut self.news {
-                Some(news) => news.recv().await,
+            let event = match &mut self.events {
+                Some(events) => events.recv().await,
                 None => None,
             };
-            let Some(news) = news else { return std::future::pending().await };
-            if let Some(reason) = self.ended(news) {
+            let Some(event) = event else { return std::future::pending().await };
+            if let Some(reason) = self.unexpected_exit(event) {
                 return ProcessState::Ended(Some(reason));
             }
         }
@@ -190,11 +193,11 @@ impl Supervisor for ShimSupervisor {
 }
 
 /// Describes how a service ended, with its last output.
-pub(super) fn in_words(exited: &Exited, secrets: &Secrets) -> String {
+pub(super) fn describe_exit(exited: &ExitReport, secrets: &SecretRedactor) -> String {
     let mut text = format!("ended with {}", exited.ended);
     if !exited.last_lines.is_empty() {
         text.push('\n');
-        text.push_str(&secrets.hide(&exited.last_lines.join("\n")));
+        text.push_str(&secrets.redact(&exited.last_lines.join("\n")));
     }
     text::shorten(&text, REASON_BYTES_MAX)
 }
@@ -202,23 +205,24 @@ pub(super) fn in_words(exited: &Exited, secrets: &Secrets) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shim::message::Ended;
+    use crate::shim::message::ProcessExit;
 
     #[test]
-    fn the_end_of_an_earlier_process_of_the_release_is_not_that_of_the_service() {
-        let program = ShimProgram { program: "shim".into(), options: Vec::new() };
+    fn exit_of_an_earlier_process_of_the_same_release_is_ignored() {
+        let program = ShimCommand { program: "shim".into(), options: Vec::new() };
         let mut shim = ShimSupervisor::new(
             "web".parse().unwrap(),
             "run".into(),
             "srv".into(),
             program,
-            Secrets::default(),
+            SecretRedactor::default(),
         );
         let release = ReleaseId([1; 32]);
         shim.running = Some((release, 200));
         let end_of = |pid| {
-            let (ended, ran_for, last_lines) = (Ended::Unknown, Default::default(), Vec::new());
-            News::Exited(Box::new(Exited {
+            let (ended, ran_for, last_lines) =
+                (ProcessExit::Unknown, Default::default(), Vec::new());
+            ShimUpdate::Exited(Box::new(ExitReport {
                 release,
                 pid,
                 run: 1,
@@ -228,7 +232,7 @@ mod tests {
                 last_lines,
             }))
         };
-        assert_eq!(shim.ended(end_of(100)), None);
-        assert!(shim.ended(end_of(200)).is_some());
+        assert_eq!(shim.unexpected_exit(end_of(100)), None);
+        assert!(shim.unexpected_exit(end_of(200)).is_some());
     }
 }

@@ -10,27 +10,27 @@ use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_spec::service::ProcessSpec;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::shim::in_words;
+use super::shim::describe_exit;
 use crate::launch::Launch;
-use crate::secrets::Secrets;
-use crate::shim::exec::{ExecError, ServiceHandle, ShimProgram};
-use crate::shim::message::{Start, State};
+use crate::secrets::SecretRedactor;
+use crate::shim::client::{ServiceHandle, ShimCommand, ShimError};
+use crate::shim::message::{ShimServiceState, StartParams};
 
 /// Name of the directory with the state of all groups' workers, beside that of the services.
-const WORKERS: &str = ".workers";
+const WORKERS_DIR: &str = ".workers";
 
 /// Returns the directories of the workers that a group has ever had.
-pub(crate) fn directories(run_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(run_dir.join(WORKERS).join(group.as_str()));
+pub(crate) fn worker_dirs(run_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(run_dir.join(WORKERS_DIR).join(group.as_str()));
     entries.into_iter().flatten().flatten().map(|it| it.path()).collect()
 }
 
-/// Name of the file with the [`Manner`] of a worker, in its directory.
-const MANNER: &str = "manner.json";
+/// Name of the file with the [`WorkerStopSettings`] of a worker, in its directory.
+const STOP_SETTINGS_FILE: &str = "manner.json";
 
 /// Facts for stopping a worker whose release is not at hand.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Manner {
+struct WorkerStopSettings {
     is_once: bool,
     signal: i32,
     stop_timeout: std::time::Duration,
@@ -40,20 +40,22 @@ struct Manner {
 pub(crate) async fn stop_forbidden(
     run_dir: &Path,
     group: &GroupName,
-    program: &ShimProgram,
+    program: &ShimCommand,
     order: WorkerLimits,
 ) -> Result<(), String> {
-    let stops = directories(run_dir, group).into_iter().map(|dir| async move {
-        let (stored, usual) =
-            (std::fs::read(dir.join(MANNER)).unwrap_or_default(), ProcessSpec::for_custom_unit());
-        let manner = serde_json::from_slice(&stored).unwrap_or(Manner {
+    let stops = worker_dirs(run_dir, group).into_iter().map(|dir| async move {
+        let (stored, defaults) = (
+            std::fs::read(dir.join(STOP_SETTINGS_FILE)).unwrap_or_default(),
+            ProcessSpec::for_custom_unit(),
+        );
+        let settings = serde_json::from_slice(&stored).unwrap_or(WorkerStopSettings {
             is_once: false,
-            signal: usual.signal(),
-            stop_timeout: usual.stop_timeout,
+            signal: defaults.signal(),
+            stop_timeout: defaults.stop_timeout,
         });
-        if order.maintenance.is_some() || (manner.is_once && !order.allows_once()) {
+        if order.maintenance.is_some() || (settings.is_once && !order.allows_once()) {
             ServiceHandle::new(dir, program.clone())
-                .stop(manner.signal, manner.stop_timeout)
+                .stop(settings.signal, settings.stop_timeout)
                 .await
                 .map_err(|error| error.to_string())?;
         }
@@ -68,9 +70,9 @@ pub(crate) struct ShimWorkers {
     run_dir: PathBuf,
     /// Directory in which the workers of a release of files run.
     directory: PathBuf,
-    program: ShimProgram,
+    program: ShimCommand,
     /// Whether they need a restart even if they run the same release.
-    is_due: bool,
+    needs_restart: bool,
     /// Settings of those that were seen running, by their directories.
     running: BTreeMap<PathBuf, ProcessSpec>,
     /// Stops that are under way. A worker may take minutes to finish its job.
@@ -82,30 +84,30 @@ impl ShimWorkers {
         group: GroupName,
         run_dir: PathBuf,
         directory: PathBuf,
-        program: ShimProgram,
+        program: ShimCommand,
     ) -> Self {
         Self {
             group,
             run_dir,
             directory,
             program,
-            is_due: false,
+            needs_restart: false,
             running: BTreeMap::new(),
             stops: Vec::new(),
         }
     }
 
-    pub(super) fn renew(&mut self) {
-        self.is_due = true;
+    pub(super) fn request_restart(&mut self) {
+        self.needs_restart = true;
     }
 
     /// Stops the workers of other releases, starts those of this one, and returns their state.
-    pub(super) async fn tend(
+    pub(super) async fn reconcile(
         &mut self,
         launch: &Launch,
-        secrets: &Secrets,
-        has_seat: bool,
-    ) -> Result<WorkerState, ExecError> {
+        secrets: &SecretRedactor,
+        has_lease: bool,
+    ) -> Result<WorkerState, ShimError> {
         self.stops.retain(|it| !it.is_finished());
         if self.stops.is_empty() {
             self.stop_others(launch).await?;
@@ -115,9 +117,9 @@ impl ShimWorkers {
         }
         let mut state = WorkerState::Running;
         for (name, run) in &launch.spec.workers {
-            let dir = self.run_dir.join(WORKERS).join(self.group.as_str()).join(name.as_str());
+            let dir = self.run_dir.join(WORKERS_DIR).join(self.group.as_str()).join(name.as_str());
             let is_once = launch.spec.once.contains(name);
-            if is_once && !has_seat {
+            if is_once && !has_lease {
                 self.running.remove(&dir);
                 continue;
             }
@@ -125,68 +127,71 @@ impl ShimWorkers {
             let before = handle.ensure_shim().await?.state;
             let has_run = self.running.insert(dir.clone(), run.clone()).is_some();
             match before {
-                State::Running(_) => continue,
-                State::Ending(_) => return Ok(WorkerState::Replacing),
-                State::Exited(exited) if has_run && !exited.asked => {
+                ShimServiceState::Running(_) => continue,
+                ShimServiceState::Ending(_) => return Ok(WorkerState::Replacing),
+                ShimServiceState::Exited(exited) if has_run && !exited.asked => {
                     state = WorkerState::Failed(format!(
                         "the worker {name} has {}",
-                        in_words(&exited, secrets)
+                        describe_exit(&exited, secrets)
                     ));
                 }
-                State::Exited(_) | State::Idle if state == WorkerState::Running => {
+                ShimServiceState::Exited(_) | ShimServiceState::Idle
+                    if state == WorkerState::Running =>
+                {
                     state = WorkerState::Replacing
                 }
-                State::Exited(_) | State::Idle => {}
+                ShimServiceState::Exited(_) | ShimServiceState::Idle => {}
             }
             let tree = if launch.kind.has_process() { &launch.tree } else { &self.directory };
             let (release, version, group) =
                 (launch.release, launch.version.clone(), self.group.clone());
             let (tree, command, env) = (tree.clone(), run.command.clone(), run.env.clone());
-            let manner = serde_json::json!(Manner {
+            let settings = serde_json::json!(WorkerStopSettings {
                 is_once,
                 signal: run.signal(),
                 stop_timeout: run.stop_timeout
             });
-            if let Err(error) = write_atomically(&dir.join(MANNER), manner.to_string().as_bytes())
+            if let Err(error) =
+                write_atomically(&dir.join(STOP_SETTINGS_FILE), settings.to_string().as_bytes())
                 && is_once
             {
                 return Ok(WorkerState::Failed(format!("the worker {name} cannot start: {error}")));
             }
-            handle.start(Start { release, version, group, tree, command, env }).await?;
+            handle.start(StartParams { release, version, group, tree, command, env }).await?;
         }
         Ok(state)
     }
 
-    async fn stop_others(&mut self, launch: &Launch) -> Result<(), ExecError> {
-        for dir in directories(&self.run_dir, &self.group) {
-            let wanted = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
+    async fn stop_others(&mut self, launch: &Launch) -> Result<(), ShimError> {
+        for dir in worker_dirs(&self.run_dir, &self.group) {
+            let desired = launch.spec.workers.iter().find(|(name, _)| dir.ends_with(name.as_str()));
             let handle = ServiceHandle::new(&dir, self.program.clone());
             let is_known = self.running.contains_key(&dir);
             // A worker that an earlier release had gets no new shim.
-            let state = match wanted.is_some() || is_known {
+            let state = match desired.is_some() || is_known {
                 true => handle.ensure_shim().await?.state,
-                false => handle.status().await.map_or(State::Idle, |it| it.state),
+                false => handle.status().await.map_or(ShimServiceState::Idle, |it| it.state),
             };
             let must_stop = match state {
-                State::Running(it) if it.release != launch.release => true,
-                State::Running(_) => wanted.is_none() || self.is_due,
-                _ => is_known && (wanted.is_none() || self.is_due),
+                ShimServiceState::Running(it) if it.release != launch.release => true,
+                ShimServiceState::Running(_) => desired.is_none() || self.needs_restart,
+                _ => is_known && (desired.is_none() || self.needs_restart),
             };
             if must_stop {
-                if let Some((_, run)) = wanted {
+                if let Some((_, run)) = desired {
                     self.running.entry(dir.clone()).or_insert_with(|| run.clone());
                 }
                 let stop = self.stop(dir);
                 self.stops.push(AbortOnDropHandle::new(tokio::spawn(stop)));
             }
         }
-        self.is_due = false;
+        self.needs_restart = false;
         Ok(())
     }
 
     /// Stops all workers, as the machine shuts down.
     pub(super) async fn shut_down(&mut self) {
-        let stops: Vec<_> = directories(&self.run_dir, &self.group)
+        let stops: Vec<_> = worker_dirs(&self.run_dir, &self.group)
             .into_iter()
             .map(|dir| tokio::spawn(self.stop(dir)))
             .collect();

@@ -9,10 +9,10 @@ use baton_base::id::GroupName;
 use baton_spec::service::ProcessSpec;
 
 use super::environment;
-use super::unit_file::{Program, frame};
+use super::unit_file::{UnitSpec, render_template};
 use crate::container::{Container, rescue};
-use baton_api::systemctl::quoted;
-use baton_files::engine::Engine;
+use baton_api::systemctl::quote_argument;
+use baton_files::engine::ContainerEngine;
 use baton_host::config::UnitConfig;
 
 /// Script that stops and removes the container `$1` with the client `$0`, and keeps its volumes. It fails if the container
@@ -25,7 +25,7 @@ use baton_host::config::UnitConfig;
 /// port forever, so the script kills all that remain in the container's control group. A podman that dies while it creates a
 /// container does not list it, but keeps its name taken until `rm`. A name of hex digits is left out there: the engine would
 /// take it for the beginning of another container's id.
-const REMOVE: &str = "name=$1 within=$2; \
+const REMOVE_SCRIPT: &str = "name=$1 within=$2; \
     exists() { all=$(timeout $within $0 ps --all --no-trunc --format={{.Names}}={{.ID}}) || exit; \
     for one in $all; do id=${one##*=}; case ,${one%=*}, in *,$name,*) return 0;; esac; done; return 1; }; \
     request() { $0 $* >/dev/null & while timeout $within tail --pid=$! -s 0.02 -f /dev/null; [ $? = 124 ]; \
@@ -36,24 +36,24 @@ const REMOVE: &str = "name=$1 within=$2; \
     exists || exit 0; request rm --force $name || ! exists";
 
 /// Time for which a unit that stops waits for the engine. systemd restarts a crashed Docker only after this unit has stopped.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const ENGINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time that the engine gets beyond the time in which the container has to stop.
-const ENGINE_TIME: Duration = Duration::from_secs(60);
+const ENGINE_GRACE: Duration = Duration::from_secs(60);
 
 /// Directory in which a container finds the credentials.
-const CREDENTIALS: &str = "/run/credentials";
+const CREDENTIALS_DIR: &str = "/run/credentials";
 
 /// Returns the text of the unit file.
-pub fn text(unit: &UnitConfig, program: &Program<'_>, container: &Container) -> String {
+pub fn render(unit: &UnitConfig, spec: &UnitSpec<'_>, container: &Container) -> String {
     let lines = format!(
         "{}ExecStart={}\nExecStop=-{}\nTimeoutSec={}ms\n",
         settings(unit, container),
-        command(unit, container, program.run, program.variables),
-        removal(container),
-        (program.run.stop_timeout + ENGINE_TIME).as_millis(),
+        command(unit, container, spec.run, spec.variables),
+        removal_command(container),
+        (spec.run.stop_timeout + ENGINE_GRACE).as_millis(),
     );
-    frame(unit, &program.title, program.data_dir, needs(container.config.engine), &lines)
+    render_template(unit, &spec.title, spec.data_dir, engine_unit(container.config.engine), &lines)
 }
 
 /// Returns the text of a unit with a [`rescue`] before each removal of its container, unless it has those lines already.
@@ -68,8 +68,8 @@ pub fn with_rescue(text: &str, group: &GroupName) -> Result<String, String> {
     let program = std::env::current_exe().map_err(|error| format!("the path of baton: {error}"))?;
     // During an upgrade, the package has replaced the file before this daemon ends.
     let program =
-        quoted(&format!("-:{}", program.to_string_lossy().trim_end_matches(" (deleted)")));
-    let removal = line(["/bin/sh", "-c", REMOVE].map(String::from));
+        quote_argument(&format!("-:{}", program.to_string_lossy().trim_end_matches(" (deleted)")));
+    let removal = exec_line(["/bin/sh", "-c", REMOVE_SCRIPT].map(String::from));
     let lines = text.lines().map(|line| match line.split_once(&removal) {
         Some((key, arguments)) => {
             format!("{}{program}{command}{arguments}\n{line}\n", key.trim_end_matches('-'))
@@ -83,50 +83,52 @@ pub fn with_rescue(text: &str, group: &GroupName) -> Result<String, String> {
 ///
 /// # Errors
 /// The engine is not installed.
-pub fn watcher_text(
+pub fn render_watcher(
     unit: &UnitConfig,
-    engine: Engine,
+    engine: ContainerEngine,
     name: &str,
     data_dir: &Path,
 ) -> Result<String, String> {
-    let client = engine.program()?.display().to_string();
+    let client = engine.executable()?.display().to_string();
     // Without this variable, podman moves the container's monitor out of the unit, where systemd would kill it.
     let lines = format!(
         "UnsetEnvironment=INVOCATION_ID\nExecStartPre={client} start {name}\nExecStart={client} wait {name}\nExecStop=-{client} stop {name}\n"
     );
-    Ok(frame(unit, &format!("container {name}"), data_dir, needs(engine), &lines))
+    Ok(render_template(unit, &format!("container {name}"), data_dir, engine_unit(engine), &lines))
 }
 
 /// Whether the text of a unit file runs or watches a container.
-pub fn is_in_unit(text: &str) -> bool {
+pub fn is_container_unit(text: &str) -> bool {
     text.contains("\nUnsetEnvironment=INVOCATION_ID\n")
 }
 
-fn needs(engine: Engine) -> &'static str {
+fn engine_unit(engine: ContainerEngine) -> &'static str {
     match engine {
-        Engine::Docker => "docker.service",
-        Engine::Podman => "",
+        ContainerEngine::Docker => "docker.service",
+        ContainerEngine::Podman => "",
     }
 }
 
 /// Returns the lines that every unit with a container needs. A container outlives a killed client, and a power cut leaves
 /// a stopped one. So it is removed both before the client starts and after its end.
 pub fn settings(unit: &UnitConfig, container: &Container) -> String {
-    let patient = removal_within(container, ENGINE_TIME);
-    let (removal, (printing, _)) = (removal(container), environment::for_engine(unit));
+    let removal_before_start = removal_command_with_timeout(container, ENGINE_GRACE);
+    let (removal, (printing, _)) = (removal_command(container), environment::for_engine(unit));
     format!(
-        "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={patient}\nExecStopPost=-{removal}\n"
+        "UnsetEnvironment=INVOCATION_ID\n{printing}ExecStartPre={removal_before_start}\nExecStopPost=-{removal}\n"
     )
 }
 
 /// Returns the command that removes a container when its unit stops.
-pub fn removal(container: &Container) -> String {
-    removal_within(container, ANSWERS_WITHIN)
+pub fn removal_command(container: &Container) -> String {
+    removal_command_with_timeout(container, ENGINE_RESPONSE_TIMEOUT)
 }
 
-fn removal_within(container: &Container, time: Duration) -> String {
-    let (client, seconds) = (container.client.to_string_lossy(), time.as_secs().to_string());
-    line(["/bin/sh", "-c", REMOVE, &client, &container.name, &seconds].map(String::from))
+fn removal_command_with_timeout(container: &Container, timeout: Duration) -> String {
+    let (client, seconds) = (container.client.to_string_lossy(), timeout.as_secs().to_string());
+    exec_line(
+        ["/bin/sh", "-c", REMOVE_SCRIPT, &client, &container.name, &seconds].map(String::from),
+    )
 }
 
 /// Returns the value of `ExecStart`.
@@ -136,9 +138,9 @@ pub fn command(
     run: &ProcessSpec,
     variables: &Path,
 ) -> String {
-    line(
+    exec_line(
         [
-            options(unit, container, run, variables),
+            client_args(unit, container, run, variables),
             vec![container.image.to_string()],
             run.command.clone(),
         ]
@@ -147,36 +149,43 @@ pub fn command(
 }
 
 /// Returns the client with all options, also those for the server's settings and secrets.
-pub fn options(
+pub fn client_args(
     unit: &UnitConfig,
     container: &Container,
     run: &ProcessSpec,
     variables: &Path,
 ) -> Vec<String> {
-    let (given, mut words) = (&unit.environment, container.options(run));
+    let (config, mut args) = (&unit.environment, container.run_command(run));
     let (_, copies) = environment::for_engine(unit);
     let files = [variables].into_iter().chain(copies.iter().map(AsRef::as_ref));
-    words.extend(files.map(|file| format!("--env-file={}", file.display())));
-    words.extend(given.credentials.iter().map(|(name, file)| {
-        format!("--mount=type=bind,source={},target={CREDENTIALS}/{name},readonly", file.display())
+    args.extend(files.map(|file| format!("--env-file={}", file.display())));
+    args.extend(config.credentials.iter().map(|(name, file)| {
+        format!(
+            "--mount=type=bind,source={},target={CREDENTIALS_DIR}/{name},readonly",
+            file.display()
+        )
     }));
-    words.extend(
-        (!given.credentials.is_empty())
-            .then(|| format!("--env=CREDENTIALS_DIRECTORY={CREDENTIALS}")),
+    args.extend(
+        (!config.credentials.is_empty())
+            .then(|| format!("--env=CREDENTIALS_DIRECTORY={CREDENTIALS_DIR}")),
     );
-    words
+    args
 }
 
 /// Returns the text of a file for `--env-file`, which knows no quotes.
-pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub fn render_env_file<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     variables.map(|(name, value)| format!("{name}={value}\n")).collect()
 }
 
 /// Returns a command for a unit file. `:` keeps systemd from replacing variables.
-fn line(words: impl IntoIterator<Item = String>) -> String {
-    let mut words = words.into_iter();
-    let program = format!(":{}", words.next().unwrap_or_default());
-    [program].into_iter().chain(words.map(|word| quoted(&word))).collect::<Vec<_>>().join(" ")
+fn exec_line(args: impl IntoIterator<Item = String>) -> String {
+    let mut args = args.into_iter();
+    let program = format!(":{}", args.next().unwrap_or_default());
+    [program]
+        .into_iter()
+        .chain(args.map(|word| quote_argument(&word)))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]
@@ -196,7 +205,16 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("client"), CLIENT).unwrap();
             let mut removal = Command::new("timeout");
-            removal.args(["--signal=KILL", "30", "sh", "-c", REMOVE, "sh client", "shop", "0.5"]);
+            removal.args([
+                "--signal=KILL",
+                "30",
+                "sh",
+                "-c",
+                REMOVE_SCRIPT,
+                "sh client",
+                "shop",
+                "0.5",
+            ]);
             removal.current_dir(&dir).env("DIES_AT", request).stderr(Stdio::null());
             assert_eq!(removal.status().unwrap().code(), Some(124), "{request}");
         }

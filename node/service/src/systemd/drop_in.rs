@@ -4,12 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::environment::Exports;
-use super::{UNITS, environment};
+use super::environment::ExportHandling;
+use super::{UNIT_DIR, environment};
 use crate::adopted::WORKERS_LINK;
 use crate::boot::UNIT_LINES;
 use crate::directory::persist;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
@@ -19,12 +19,12 @@ const WRITTEN_BY_BATON: &str = "# Written by baton";
 
 /// Returns the path of the drop-in file.
 pub fn path(unit: &UnitConfig) -> PathBuf {
-    Path::new(UNITS).join(format!("{}.d", unit.name)).join(FILE)
+    Path::new(UNIT_DIR).join(format!("{}.d", unit.name)).join(FILE)
 }
 
 /// Returns the text of the drop-in file. `release` is the link to the files; without it the service's own files stay
 /// visible.
-pub fn text(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
+pub fn render(unit: &UnitConfig, release: Option<&Path>, exports: ExportHandling) -> String {
     // At a shutdown, baton drains the service before systemd stops it.
     let mut text = format!(
         "{WRITTEN_BY_BATON}. `baton unadopt` removes it.\n[Unit]\nBefore=baton.service\n{UNIT_LINES}"
@@ -40,12 +40,12 @@ pub fn text(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> Stri
 }
 
 /// Returns the lines that give a process the server's settings and the files of a release.
-pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> String {
+pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: ExportHandling) -> String {
     let mut lines = environment::lines(unit, exports);
     if let Some(release) = release {
         let (release, directory) = (release.display(), unit.directory.display());
         lines.push_str(&format!("BindReadOnlyPaths={release}:{directory}\n"));
-        lines.push_str(&persist::mounts(unit));
+        lines.push_str(&persist::bind_mount_lines(unit));
     }
     lines
 }
@@ -55,19 +55,19 @@ pub fn settings(unit: &UnitConfig, release: Option<&Path>, exports: Exports) -> 
 ///
 /// # Errors
 /// The file cannot be written or removed.
-pub fn put(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
-    let text = text.map(baton_host::older_systemd::fitted).transpose()?;
+pub fn write_or_remove(unit: &UnitConfig, text: Option<&str>) -> io::Result<bool> {
+    let text = text.map(baton_host::systemd_compat::adapt_unit).transpose()?;
     let text = text.as_deref();
     let path = path(unit);
-    let present = std::fs::read_to_string(&path).ok();
-    if present.as_deref() == text {
+    let current = std::fs::read_to_string(&path).ok();
+    if current.as_deref() == text {
         return Ok(false);
     }
-    let directory = path.parent().unwrap_or(Path::new(UNITS));
+    let directory = path.parent().unwrap_or(Path::new(UNIT_DIR));
     match text {
         Some(text) => {
-            Access::Public.directory(directory)?;
-            write_atomically_with(Access::Public, &path, text.as_bytes())
+            FileAccess::Public.ensure_directory(directory)?;
+            write_atomically_with(FileAccess::Public, &path, text.as_bytes())
                 .map_err(io::Error::other)?;
         }
         None => {
@@ -88,7 +88,7 @@ pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
     let mounts =
         ["", WORKERS_LINK].map(|end| format!("\nBindReadOnlyPaths={}{end}:", link.display()));
     let mut removed = Vec::new();
-    for entry in std::fs::read_dir(UNITS)?.flatten() {
+    for entry in std::fs::read_dir(UNIT_DIR)?.flatten() {
         let (name, file) = (entry.file_name(), entry.path().join(FILE));
         let Some(unit) = name.to_str().and_then(|it| it.strip_suffix(".d")) else { continue };
         let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -105,7 +105,7 @@ pub fn remove_others(link: &Path, units: &[String]) -> io::Result<Vec<String>> {
 
 /// Returns the link of each group whose release a drop-in file mounts, whether or not `node.toml` still names the unit.
 pub fn mounted_links() -> Vec<PathBuf> {
-    let units = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
+    let units = std::fs::read_dir(UNIT_DIR).into_iter().flatten().flatten();
     let texts = units.filter_map(|entry| std::fs::read_to_string(entry.path().join(FILE)).ok());
     texts.filter_map(|text| mounted_link(&text)).collect()
 }
@@ -123,26 +123,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_read_only_and_what_belongs_to_the_server_is_not() {
+    fn release_is_read_only_and_persist_is_writable() {
         let persist = ["uploads".to_owned()];
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &persist).unwrap();
         let link = Path::new("/var/lib/baton/current/web");
-        let text = text(&unit, Some(link), Exports::Read);
+        let text = render(&unit, Some(link), ExportHandling::Stripped);
         assert!(text.contains("\nBindReadOnlyPaths=/var/lib/baton/current/web:/srv/shop\n"));
         assert!(text.ends_with("\nBindPaths=/srv/shop/uploads\n"), "{text}");
-        assert!(!super::text(&unit, None, Exports::Read).contains("Bind"));
+        assert!(!render(&unit, None, ExportHandling::Stripped).contains("Bind"));
     }
 
     #[test]
-    fn the_file_of_any_unit_of_a_group_names_the_link_of_that_group() {
+    fn slot_and_worker_drop_ins_resolve_to_the_group_link() {
         let unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
         for end in ["", "+2", WORKERS_LINK] {
             let link = PathBuf::from(format!("/data/current/web{end}"));
             assert_eq!(
-                mounted_link(&text(&unit, Some(&link), Exports::Read)),
+                mounted_link(&render(&unit, Some(&link), ExportHandling::Stripped)),
                 Some("/data/current/web".into())
             );
         }
-        assert_eq!(mounted_link(&text(&unit, None, Exports::Read)), None);
+        assert_eq!(mounted_link(&render(&unit, None, ExportHandling::Stripped)), None);
     }
 }

@@ -5,49 +5,49 @@
 
 use std::path::{Path, PathBuf};
 
-use super::plain_copy;
-use crate::variables::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
-use baton_api::systemctl::quoted;
-use baton_host::config::{Environment, UnitConfig};
+use super::env_file_copy;
+use crate::env_files::{SED_FOR_ENGINES, SED_FOR_SYSTEMD};
+use baton_api::systemctl::quote_argument;
+use baton_host::config::{UnitConfig, UnitEnvironment};
 
 /// Directory for the output of the commands that print settings. It is in memory, and only root can open it.
-pub(crate) const PRINTED: &str = "/run/baton-env";
+pub(crate) const ENV_OUTPUT_DIR: &str = "/run/baton-env";
 
 /// Script that writes the output of the command in its arguments to the file `$0`. It runs as root, so the variables of the
 /// release must not reach the command.
-const SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /usr/bin/env -i HOME=/root \
+const CAPTURE_SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /usr/bin/env -i HOME=/root \
     PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \"$@\" >\"$0\"";
 
 /// End of that script. It keeps the output for the last two starts, because the daemon must hide these values in the last lines
 /// of a process that has ended, and systemd may have started the next one by then.
-const KEEP: &str =
+const KEEP_OUTPUT_SCRIPT: &str =
     " || exit; /bin/mv -f \"$0.last\" \"$0.earlier\" 2>/dev/null; exec /bin/cp \"$0\" \"$0.last\"";
 
 /// Beginning of the names of the units that run a person's command. No report quotes them.
 pub const RUN_PREFIX: &str = "baton-run-";
 
 /// Script that writes the output of `sed` with its arguments to the file `$0`. After a failure, no earlier output is left.
-const MEND: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /bin/sed \"$@\" >\"$0.new\" && exec /bin/mv -f \"$0.new\" \"$0\"; \
+const SED_COPY_SCRIPT: &str = "umask 077; /bin/mkdir -p \"${0%/*}\" && /bin/sed \"$@\" >\"$0.new\" && exec /bin/mv -f \"$0.new\" \"$0\"; \
     /bin/rm -f \"$0\" \"$0.new\"; exit 1";
 
 /// Endings of these copies of `env_file`, and of the output of `env_command`.
-pub(crate) const FILE_COPY: &str = "file.plain";
-pub(crate) const OUTPUT_COPY: &str = "env.plain";
+pub(crate) const FILE_COPY_EXTENSION: &str = "file.plain";
+pub(crate) const OUTPUT_COPY_EXTENSION: &str = "env.plain";
 
 /// Fate of lines that begin with `export` or a byte order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exports {
+pub enum ExportHandling {
     /// systemd gets the files as they are.
     Dropped,
     /// A program of root removes these prefixes.
-    Read,
+    Stripped,
 }
 
-impl Exports {
+impl ExportHandling {
     /// Returns what the text of a unit file does.
-    pub(crate) fn in_unit(text: &str) -> Self {
-        if [FILE_COPY, OUTPUT_COPY].iter().any(|it| text.contains(it)) {
-            Self::Read
+    pub(crate) fn from_unit_text(text: &str) -> Self {
+        if [FILE_COPY_EXTENSION, OUTPUT_COPY_EXTENSION].iter().any(|it| text.contains(it)) {
+            Self::Stripped
         } else {
             Self::Dropped
         }
@@ -55,27 +55,31 @@ impl Exports {
 }
 
 /// Returns the lines for the section `[Service]` of a unit file.
-pub(crate) fn lines(unit: &UnitConfig, exports: Exports) -> String {
-    let Environment { of_group, file, command, credentials } = &unit.environment;
-    let mut text =
-        of_group.iter().map(|it| format!("EnvironmentFile={}\n", it.display())).collect::<String>();
+pub(crate) fn lines(unit: &UnitConfig, exports: ExportHandling) -> String {
+    let UnitEnvironment { group_file: of_group, file, command, credentials } = &unit.environment;
+    let mut text = of_group
+        .iter()
+        .map(|file| format!("EnvironmentFile={}\n", file.display()))
+        .collect::<String>();
     if let Some(file) = file {
-        let copied =
-            plain_copy::lines(file, unit.is_adopted()).filter(|_| exports == Exports::Read);
+        let copied = env_file_copy::lines(file, unit.is_adopted())
+            .filter(|_| exports == ExportHandling::Stripped);
         text += &copied.unwrap_or_else(|| format!("EnvironmentFile={}\n", file.display()));
     }
     if !command.is_empty() {
-        text += &printing(unit);
+        text += &env_command_lines(unit);
         text += &match exports {
-            Exports::Read => {
-                let copy = copy(unit, OUTPUT_COPY);
+            ExportHandling::Stripped => {
+                let copy = copy_path(unit, OUTPUT_COPY_EXTENSION);
                 format!(
                     "{}EnvironmentFile=-{}\n",
-                    mending(&printed(unit), &copy, SED_FOR_SYSTEMD),
+                    sed_copy_lines(&output_path(unit), &copy, SED_FOR_SYSTEMD),
                     copy.display()
                 )
             }
-            Exports::Dropped => format!("EnvironmentFile=-{}\n", printed(unit).display()),
+            ExportHandling::Dropped => {
+                format!("EnvironmentFile=-{}\n", output_path(unit).display())
+            }
         };
     }
     for (name, path) in credentials {
@@ -86,93 +90,101 @@ pub(crate) fn lines(unit: &UnitConfig, exports: Exports) -> String {
 
 /// Returns the lines that write the files for a container engine, and these files.
 pub(super) fn for_engine(unit: &UnitConfig) -> (String, Vec<PathBuf>) {
-    let Environment { file, command, .. } = &unit.environment;
-    let sources =
-        [(file.clone(), FILE_COPY), ((!command.is_empty()).then(|| printed(unit)), OUTPUT_COPY)];
-    let (mut lines, mut copies) = (printing(unit), Vec::new());
-    for (source, copy) in
-        sources.into_iter().filter_map(|(source, ending)| Some((source?, copy(unit, ending))))
+    let UnitEnvironment { file, command, .. } = &unit.environment;
+    let sources = [
+        (file.clone(), FILE_COPY_EXTENSION),
+        ((!command.is_empty()).then(|| output_path(unit)), OUTPUT_COPY_EXTENSION),
+    ];
+    let (mut lines, mut copies) = (env_command_lines(unit), Vec::new());
+    for (source, copy) in sources
+        .into_iter()
+        .filter_map(|(source, extension)| Some((source?, copy_path(unit, extension))))
     {
-        lines += &mending(&source, &copy, SED_FOR_ENGINES);
+        lines += &sed_copy_lines(&source, &copy, SED_FOR_ENGINES);
         copies.push(copy);
     }
     (lines, copies)
 }
 
-fn mending(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
+fn sed_copy_lines(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
     format!(
         "ExecStartPre=+{}\nExecStopPost=+-/bin/rm -f {}\n",
-        mending_command(source, copy, sed),
+        sed_copy_command(source, copy, sed),
         copy.display()
     )
 }
 
 /// Returns the command that copies a file with these arguments of `sed`.
-pub(super) fn mending_command(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
+pub(super) fn sed_copy_command(source: &Path, copy: &Path, sed: [&str; 2]) -> String {
     let (source, copy) = (source.to_string_lossy(), copy.to_string_lossy());
     format!(
         ":/usr/bin/env -i /bin/sh -c {}",
-        [MEND, &copy, sed[0], sed[1], &source].map(quoted).join(" ")
+        [SED_COPY_SCRIPT, &copy, sed[0], sed[1], &source].map(quote_argument).join(" ")
     )
 }
 
-fn copy(unit: &UnitConfig, ending: &str) -> PathBuf {
-    printed(unit).with_extension(ending)
+fn copy_path(unit: &UnitConfig, extension: &str) -> PathBuf {
+    output_path(unit).with_extension(extension)
 }
 
 /// Returns the lines that run the command which prints settings, if there is one.
-fn printing(unit: &UnitConfig) -> String {
-    let (command, printed) = (&unit.environment.command, printed(unit).display().to_string());
+fn env_command_lines(unit: &UnitConfig) -> String {
+    let (command, printed) = (&unit.environment.command, output_path(unit).display().to_string());
     if command.is_empty() {
         return String::new();
     }
-    let script = [SCRIPT, if unit.name.starts_with(RUN_PREFIX) { "" } else { KEEP }].concat();
-    let words = ["-c", &script, &printed].into_iter().chain(command.iter().map(String::as_str));
-    let words: Vec<_> = words.map(quoted).collect();
+    let script =
+        [CAPTURE_SCRIPT, if unit.name.starts_with(RUN_PREFIX) { "" } else { KEEP_OUTPUT_SCRIPT }]
+            .concat();
+    let args = ["-c", &script, &printed].into_iter().chain(command.iter().map(String::as_str));
+    let args: Vec<_> = args.map(quote_argument).collect();
     // `+` runs as root and `:` leaves `$` to the shell. Commands that reload or stop the service need the file, too.
-    format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", words.join(" "))
+    format!("ExecStartPre=+:/bin/sh {}\nExecStopPost=+-/bin/rm -f {printed}\n", args.join(" "))
 }
 
 /// Returns the line that deletes what a command has printed as soon as the unit has started. For units whose only process
 /// has read the file by then.
-pub fn deletion(unit: &UnitConfig) -> String {
+pub fn cleanup_line(unit: &UnitConfig) -> String {
     match unit.environment.command.is_empty() {
         true => String::new(),
         false => {
-            format!("ExecStartPost=+-/bin/rm -f {0} {0}.last {0}.plain\n", printed(unit).display())
+            format!(
+                "ExecStartPost=+-/bin/rm -f {0} {0}.last {0}.plain\n",
+                output_path(unit).display()
+            )
         }
     }
 }
 
 /// Returns the file in which the daemon hands the variables of a build to the command that runs it.
-pub fn of_builds(group: &str) -> PathBuf {
-    Path::new(PRINTED).join(format!("baton-build@{group}.env"))
+pub fn build_env_file(group: &str) -> PathBuf {
+    Path::new(ENV_OUTPUT_DIR).join(format!("baton-build@{group}.env"))
 }
 
 /// Whether a file holds what a command has printed for the present start of a service.
-pub fn is_printed(path: &Path) -> bool {
-    path.starts_with(PRINTED)
+pub fn is_env_output(path: &Path) -> bool {
+    path.starts_with(ENV_OUTPUT_DIR)
 }
 
 /// Deletes the output that was kept for a unit, once no report can quote that unit any more.
-pub fn forget(unit: &str) {
-    for ending in ["env.last", "env.earlier"] {
+pub fn remove_kept_output(unit: &str) {
+    for extension in ["env.last", "env.earlier"] {
         // Most units have no such file.
-        let _ = std::fs::remove_file(file_of(unit).with_extension(ending));
+        let _ = std::fs::remove_file(output_path_by_name(unit).with_extension(extension));
     }
 }
 
 /// Returns the file with what the command has printed for the last start of a unit.
-pub(crate) fn last_output(unit: &UnitConfig) -> PathBuf {
-    copy(unit, "env.last")
+pub(crate) fn last_output_path(unit: &UnitConfig) -> PathBuf {
+    copy_path(unit, "env.last")
 }
 
-fn printed(unit: &UnitConfig) -> PathBuf {
-    file_of(&unit.name)
+fn output_path(unit: &UnitConfig) -> PathBuf {
+    output_path_by_name(&unit.name)
 }
 
-fn file_of(unit: &str) -> PathBuf {
-    Path::new(PRINTED).join(unit.replace(".service", ".env"))
+fn output_path_by_name(unit: &str) -> PathBuf {
+    Path::new(ENV_OUTPUT_DIR).join(unit.replace(".service", ".env"))
 }
 
 #[cfg(test)]
@@ -180,16 +192,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_runs_before_each_start_and_its_words_stay_whole() {
+    fn env_command_runs_before_each_start_with_intact_arguments() {
         let mut unit = UnitConfig::adopted("shop.service", "/srv/shop", &[]).unwrap();
-        assert_eq!(lines(&unit, Exports::Read), "");
-        unit.environment = Environment {
-            of_group: None,
+        assert_eq!(lines(&unit, ExportHandling::Stripped), "");
+        unit.environment = UnitEnvironment {
+            group_file: None,
             file: Some("/etc/shop.env".into()),
             command: vec!["vault".to_owned(), "50% \"a\" $b".to_owned()],
             credentials: [("tls.key".to_owned(), "/etc/tls.key".into())].into(),
         };
-        let lines = lines(&unit, Exports::Read);
+        let lines = lines(&unit, ExportHandling::Stripped);
         let command = r#""/run/baton-env/shop.env" "vault" "50%% \"a\" $b""#;
         assert!(lines.contains(command), "{lines}");
         assert!(lines.starts_with("EnvironmentFile=/etc/shop.env\n"), "{lines}");

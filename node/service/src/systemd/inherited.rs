@@ -7,7 +7,7 @@ use super::{SERVICE, Systemd, SystemdError, UNIT};
 /// Settings of a service that do not fit a command beside it. To these come all commands, whose names begin with `Exec`.
 /// systemd deletes a `RuntimeDirectory` with the unit, and the service still needs it. After a timeout, no process of the
 /// command may live on.
-const UNFIT: [&str; 16] = [
+const NOT_INHERITED: [&str; 16] = [
     "Type",
     "Restart",
     "RemainAfterExit",
@@ -36,15 +36,15 @@ impl Systemd {
         self.get(&path, SERVICE, "TimeoutStopUSec").await.map(std::time::Duration::from_micros)
     }
 
-    /// Returns the settings of a service that also fit a command beside it, one in each line. `without` is a file of the
+    /// Returns the settings of a service that also fit a command beside it, one in each line. `excluded_file` is a file of the
     /// unit to leave out. `None` if systemd cannot load the unit.
     ///
     /// # Errors
     /// See [`SystemdError`].
-    pub async fn inherited(
+    pub async fn inheritable_settings(
         &mut self,
         unit: &str,
-        without: &Path,
+        excluded_file: &Path,
     ) -> Result<Option<String>, SystemdError> {
         let path = self.path(unit).await?;
         let state: String = self.get(&path, UNIT, "LoadState").await?;
@@ -54,10 +54,12 @@ impl Systemd {
         let file: String = self.get(&path, UNIT, "FragmentPath").await?;
         let drop_ins: Vec<String> = self.property(&path, UNIT, "DropInPaths").await?.try_into()?;
         let mut lines = String::new();
-        for file in [file].into_iter().chain(drop_ins).filter(|file| Path::new(file) != without) {
+        for file in
+            [file].into_iter().chain(drop_ins).filter(|file| Path::new(file) != excluded_file)
+        {
             let text = std::fs::read_to_string(&file);
             let text = text.map_err(|error| SystemdError::File(file.into(), error))?;
-            lines.push_str(&fitting(&text, unit));
+            lines.push_str(&inheritable_lines(&text, unit));
         }
         // A dynamic user has the name of the service, and the command has another.
         let user: String = self.get(&path, SERVICE, "User").await?;
@@ -70,7 +72,7 @@ impl Systemd {
 
 /// Line of a unit file.
 #[derive(Clone, Debug)]
-pub struct Setting {
+pub struct UnitDirective {
     /// Section, without its brackets.
     pub section: String,
     /// Name of the setting.
@@ -79,9 +81,9 @@ pub struct Setting {
     pub value: String,
 }
 
-impl Setting {
+impl UnitDirective {
     /// Returns the lines in the text of one of a unit's files.
-    pub fn all(text: &str, unit: &str) -> Vec<Self> {
+    pub fn parse_all(text: &str, unit: &str) -> Vec<Self> {
         let is_comment = |line: &&str| line.trim_start().starts_with(['#', ';']);
         let lines: Vec<_> = text.lines().filter(|line| !is_comment(line)).collect();
         let (mut section, mut settings) = (String::new(), Vec::new());
@@ -92,7 +94,7 @@ impl Setting {
                 settings.push(Self {
                     section: section.clone(),
                     key: key.trim().to_owned(),
-                    value: specified(value.trim(), unit),
+                    value: expand_specifiers(value.trim(), unit),
                 });
             }
         }
@@ -100,55 +102,55 @@ impl Setting {
     }
 
     /// Whether it also fits another command with the same user and files.
-    pub fn fits_others(&self) -> bool {
+    pub fn is_inheritable(&self) -> bool {
         self.section == "Service"
             && !self.key.starts_with("Exec")
-            && !UNFIT.iter().any(|unfit| self.key.starts_with(unfit))
+            && !NOT_INHERITED.iter().any(|unfit| self.key.starts_with(unfit))
     }
 }
 
 /// Returns the fitting settings in the section `[Service]` of a unit file.
-fn fitting(text: &str, unit: &str) -> String {
-    Setting::all(text, unit)
+fn inheritable_lines(text: &str, unit: &str) -> String {
+    UnitDirective::parse_all(text, unit)
         .into_iter()
-        .filter(Setting::fits_others)
-        .map(|Setting { key, value, .. }| format!("{key}={value}\n"))
+        .filter(UnitDirective::is_inheritable)
+        .map(|UnitDirective { key, value, .. }| format!("{key}={value}\n"))
         .collect()
 }
 
 /// Replaces the specifiers for parts of the unit's name, and for directories (systemd.unit(5), "Specifiers").
-fn specified(value: &str, unit: &str) -> String {
+fn expand_specifiers(value: &str, unit: &str) -> String {
     let stem = unit.trim_end_matches(".service");
     let (prefix, instance) = stem.split_once('@').unwrap_or((stem, ""));
-    let mut specified = String::new();
-    let mut signs = value.chars();
-    while let Some(sign) = signs.next() {
-        if sign != '%' {
-            specified.push(sign);
+    let mut expanded = String::new();
+    let mut chars = value.chars();
+    while let Some(character) = chars.next() {
+        if character != '%' {
+            expanded.push(character);
             continue;
         }
-        match signs.next() {
-            Some('n') => specified.push_str(unit),
-            Some('N') => specified.push_str(stem),
-            Some('p') => specified.push_str(prefix),
-            Some('P') => specified.push_str(&unescaped(prefix)),
-            Some('i') => specified.push_str(instance),
-            Some('I') => specified.push_str(&unescaped(instance)),
-            Some('j') => specified.extend(prefix.rsplit('-').next()),
-            Some('h') => specified.push_str("/root"),
-            Some('t') => specified.push_str("/run"),
-            Some('E') => specified.push_str("/etc"),
-            Some('S') => specified.push_str("/var/lib"),
-            Some('C') => specified.push_str("/var/cache"),
-            Some('L') => specified.push_str("/var/log"),
-            other => specified.extend(['%'].into_iter().chain(other)),
+        match chars.next() {
+            Some('n') => expanded.push_str(unit),
+            Some('N') => expanded.push_str(stem),
+            Some('p') => expanded.push_str(prefix),
+            Some('P') => expanded.push_str(&unescape(prefix)),
+            Some('i') => expanded.push_str(instance),
+            Some('I') => expanded.push_str(&unescape(instance)),
+            Some('j') => expanded.extend(prefix.rsplit('-').next()),
+            Some('h') => expanded.push_str("/root"),
+            Some('t') => expanded.push_str("/run"),
+            Some('E') => expanded.push_str("/etc"),
+            Some('S') => expanded.push_str("/var/lib"),
+            Some('C') => expanded.push_str("/var/cache"),
+            Some('L') => expanded.push_str("/var/log"),
+            other => expanded.extend(['%'].into_iter().chain(other)),
         }
     }
-    specified
+    expanded
 }
 
 /// Returns a part of a unit's name as it was before systemd-escape(1).
-fn unescaped(text: &str) -> String {
+fn unescape(text: &str) -> String {
     let mut parts = text.split("\\x");
     let mut bytes = parts.next().unwrap_or_default().replace('-', "/").into_bytes();
     for part in parts {
@@ -164,19 +166,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_inherits_what_fits_it() {
+    fn command_inherits_only_suitable_settings() {
         let text = "[Unit]\nDescription=Shop\n\n[Service]\n# /srv/shop = no setting\nUser = shop\n\
             Environment=A=1 \\\n  # of the shop\n  B=2\nType=notify\nExecStart=/srv/shop/run \\\n  --port=80\n\
             RuntimeDirectory=shop\nKillMode=process\nMemoryMax=1G\n[Install]\nWantedBy=multi-user.target\n";
-        let settings = fitting(text, "shop.service");
+        let settings = inheritable_lines(text, "shop.service");
         assert_eq!(settings, "User=shop\nEnvironment=A=1    B=2\nMemoryMax=1G\n");
     }
 
     #[test]
-    fn specifiers_mean_the_service_and_not_the_command() {
-        let specified = |value| specified(value, "my-shop@eu\\x2dwest-1.service");
-        assert_eq!(specified("%p %j 100%% %H"), "my-shop shop 100%% %H");
-        assert_eq!(specified("%i %I"), "eu\\x2dwest-1 eu-west/1");
-        assert_eq!(specified("%S/%N"), "/var/lib/my-shop@eu\\x2dwest-1");
+    fn specifiers_expand_to_the_service_unit() {
+        let expanded = |value| expand_specifiers(value, "my-shop@eu\\x2dwest-1.service");
+        assert_eq!(expanded("%p %j 100%% %H"), "my-shop shop 100%% %H");
+        assert_eq!(expanded("%i %I"), "eu\\x2dwest-1 eu-west/1");
+        assert_eq!(expanded("%S/%N"), "/var/lib/my-shop@eu\\x2dwest-1");
     }
 }

@@ -11,7 +11,7 @@ use crate::excerpt;
 const JOURNAL_LAG: Duration = Duration::from_millis(200);
 
 /// Longest wait for a journal that is behind.
-const SYNC_WITHIN: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Messages of systemd that are read for one report. Each line of an `env_file` may cause one that is left out.
 const SYSTEMD_MESSAGES_MAX: usize = 200;
@@ -24,12 +24,12 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
     let of_processes = format!("_SYSTEMD_INVOCATION_ID={invocation}");
     let of_systemd = format!("INVOCATION_ID={invocation}");
     let read = tokio::task::spawn_blocking(move || {
-        let mut said = journal(&[&of_processes], excerpt::READ_MAX);
-        said.extend(lines_of_no_start(&of_systemd, excerpt::READ_MAX));
-        said.retain(|line| !is_event_of_podman(line) && !quotes_assignment(line));
-        match excerpt::of(said, lines) {
-            said if said.is_empty() => lines_of_systemd(&of_systemd, lines),
-            said => said,
+        let mut output = journalctl(&[&of_processes], excerpt::INPUT_LINES_MAX);
+        output.extend(unattributed_lines(&of_systemd, excerpt::INPUT_LINES_MAX));
+        output.retain(|line| !is_podman_event(line) && !quotes_assignment(line));
+        match excerpt::extract(output, lines) {
+            output if output.is_empty() => systemd_messages(&of_systemd, lines),
+            output => output,
         }
     });
     read.await.unwrap_or_default()
@@ -39,12 +39,12 @@ pub async fn last_lines(invocation: &str, lines: usize) -> Vec<String> {
 async fn sync() {
     let mut command = tokio::process::Command::new("journalctl");
     command.arg("--sync").stdin(Stdio::null()).kill_on_drop(true);
-    let _ = tokio::time::timeout(SYNC_WITHIN, command.output()).await;
+    let _ = tokio::time::timeout(SYNC_TIMEOUT, command.output()).await;
 }
 
 /// Returns the lines that a unit has written since one of its starts, and that the journal has assigned to no start. That happens if
 /// it reads them only after the unit has ended: on a busy machine, a service that crashes at once is faster.
-fn lines_of_no_start(invocation: &str, lines: usize) -> Vec<String> {
+fn unattributed_lines(invocation: &str, lines: usize) -> Vec<String> {
     let of_systemd = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let first = |field: &str| of_systemd.first()?.get(field)?.as_str();
     let time = first("_SOURCE_REALTIME_TIMESTAMP").and_then(|micros| micros.parse::<u64>().ok());
@@ -57,7 +57,7 @@ fn lines_of_no_start(invocation: &str, lines: usize) -> Vec<String> {
 
 /// Returns systemd's own last messages about one start of a unit. A message that quotes an assignment may have several lines, so
 /// the messages are read one by one.
-fn lines_of_systemd(invocation: &str, lines: usize) -> Vec<String> {
+fn systemd_messages(invocation: &str, lines: usize) -> Vec<String> {
     let entries = entries(&[invocation, "_PID=1"], SYSTEMD_MESSAGES_MAX);
     let mut messages: Vec<_> = entries.iter().filter_map(message).collect();
     messages.retain(|message| !quotes_assignment(message));
@@ -66,7 +66,7 @@ fn lines_of_systemd(invocation: &str, lines: usize) -> Vec<String> {
 
 /// Returns the last entries of the journal with all their fields, the oldest first.
 fn entries(filters: &[&str], count: usize) -> Vec<Value> {
-    let lines = journal(&[&["--output=json"], filters].concat(), count);
+    let lines = journalctl(&[&["--output=json"], filters].concat(), count);
     lines.iter().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
@@ -85,7 +85,7 @@ fn quotes_assignment(message: &str) -> bool {
 
 /// Recognizes lines such as `2026-12-25 20:12:11.56 +0000 UTC m=+1.27 container died f7e2… (image=…)`. podman writes them
 /// from inside the unit, and they are so long that they would push the service's own error out of a report.
-fn is_event_of_podman(line: &str) -> bool {
+fn is_podman_event(line: &str) -> bool {
     let subject = line.split_once(" m=+").and_then(|(_, event)| event.split(' ').nth(1));
     matches!(subject, Some("container" | "image" | "volume"))
 }
@@ -93,10 +93,10 @@ fn is_event_of_podman(line: &str) -> bool {
 /// Returns the last lines that the processes of a unit have written since a time of the wall clock. Blocks.
 pub(crate) fn lines_since(unit: &str, since: Duration) -> Vec<String> {
     let since = format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros());
-    journal(&[&since, &format!("_SYSTEMD_UNIT={unit}")], excerpt::READ_MAX)
+    journalctl(&[&since, &format!("_SYSTEMD_UNIT={unit}")], excerpt::INPUT_LINES_MAX)
 }
 
-pub(super) fn journal(filters: &[&str], lines: usize) -> Vec<String> {
+pub(super) fn journalctl(filters: &[&str], lines: usize) -> Vec<String> {
     let lines = format!("--lines={lines}");
     let mut command = Command::new("journalctl");
     command.args(["--quiet", "--output=cat", &lines]).args(filters).stdin(Stdio::null());

@@ -2,20 +2,20 @@
 //!
 //! * `drop_in`: file that shows the processes of an adopted unit the files of a release
 //! * `unit_file`: unit of a service that has none of its own; `user`: the user that it runs as; `container`: lines for an image
-//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit; `standard_error`: those of one stream
+//! * `stop`: lines that stop such a service; `journal`: the last lines of a unit; `stderr`: those of one stream
 //! * `environment`: settings and secrets that the server gives to a service
 //! * `task`: unit that runs one task of a release; `inherited`: settings of the service that it shares
 //! * `mounts`: files that a process sees; `socket`: listening socket that two instances share
 
 pub mod container;
 pub mod drop_in;
+pub(crate) mod env_file_copy;
 pub mod environment;
 pub mod inherited;
 pub mod journal;
 pub mod mounts;
-pub(crate) mod plain_copy;
 pub mod socket;
-pub(crate) mod standard_error;
+pub(crate) mod stderr;
 pub mod stop;
 pub mod task;
 pub mod unit_file;
@@ -31,21 +31,21 @@ use zbus::Connection;
 use zbus::zvariant::{DynamicType, OwnedObjectPath, OwnedValue, Type};
 
 /// Name of systemd on the message bus, and path of its manager.
-const NAME: &str = "org.freedesktop.systemd1";
+const BUS_NAME: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
 /// Directory of unit files that the administrator of a server owns.
-pub const UNITS: &str = "/etc/systemd/system";
+pub const UNIT_DIR: &str = "/etc/systemd/system";
 
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
 
 /// Time limit for an answer. A reload of all units takes the longest: seconds on a server with thousands.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval at which the end of a job is looked for.
-pub const JOB_LOOK_EVERY: Duration = Duration::from_millis(50);
+pub const JOB_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reason why systemd did not do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub enum SystemdError {
     #[error("systemd: {0}")]
     Value(#[from] zbus::zvariant::Error),
     /// There was no answer in time.
-    #[error("systemd did not answer within {ANSWER_TIMEOUT:?}")]
+    #[error("systemd did not answer within {CALL_TIMEOUT:?}")]
     Timeout,
     /// A file of a unit cannot be used.
     #[error("{}: {}", .0.display(), .1)]
@@ -66,7 +66,7 @@ pub enum SystemdError {
 
 impl SystemdError {
     /// Whether systemd has answered with an error, and so has not done what was asked.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         matches!(self, Self::Bus(zbus::Error::MethodError(..)))
     }
 }
@@ -101,7 +101,7 @@ pub enum UnitState {
 
 impl UnitState {
     /// Returns the id of the start whose processes may still exist.
-    pub fn living_start(&self) -> Option<&str> {
+    pub fn live_invocation(&self) -> Option<&str> {
         match self {
             Self::Running { invocation, .. } | Self::Ended { invocation } => Some(invocation),
             Self::Starting | Self::Failed { .. } | Self::Inactive => None,
@@ -213,8 +213,8 @@ impl Systemd {
     /// See [`SystemdError`].
     pub async fn restart(&mut self, unit: &str) -> Result<(), SystemdError> {
         // Earlier failures must not count against another release.
-        self.forget_failures(unit).await?;
-        let job = self.ask(MANAGER_PATH, MANAGER, "RestartUnit", &(unit, "replace")).await;
+        self.reset_failed(unit).await?;
+        let job = self.call(MANAGER_PATH, MANAGER, "RestartUnit", &(unit, "replace")).await;
         job.map(|_: OwnedObjectPath| ())
     }
 
@@ -223,7 +223,7 @@ impl Systemd {
     /// # Errors
     /// See [`SystemdError`].
     pub async fn start(&mut self, unit: &str) -> Result<(), SystemdError> {
-        let job = self.ask(MANAGER_PATH, MANAGER, "StartUnit", &(unit, "replace")).await;
+        let job = self.call(MANAGER_PATH, MANAGER, "StartUnit", &(unit, "replace")).await;
         job.map(|_: OwnedObjectPath| ())
     }
 
@@ -231,10 +231,10 @@ impl Systemd {
     ///
     /// # Errors
     /// See [`SystemdError`].
-    pub async fn order_stop(&mut self, unit: &str) -> Result<(), SystemdError> {
+    pub async fn request_stop(&mut self, unit: &str) -> Result<(), SystemdError> {
         if self.state(unit).await? != UnitState::Inactive {
             let _: OwnedObjectPath =
-                self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await?;
+                self.call(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await?;
         }
         Ok(())
     }
@@ -244,11 +244,11 @@ impl Systemd {
     /// # Errors
     /// See [`SystemdError`].
     pub async fn stop(&mut self, unit: &str) -> Result<(), SystemdError> {
-        self.order_stop(unit).await?;
+        self.request_stop(unit).await?;
         while self.has_job(unit).await? {
-            tokio::time::sleep(JOB_LOOK_EVERY).await;
+            tokio::time::sleep(JOB_POLL_INTERVAL).await;
         }
-        self.forget_failures(unit).await
+        self.reset_failed(unit).await
     }
 
     /// Returns whether a unit of any kind is active.
@@ -268,19 +268,19 @@ impl Systemd {
         type Changes = Vec<(String, String, String)>;
         let changes = if is_enabled {
             let request = (vec![unit], false, false);
-            self.ask::<_, (bool, Changes)>(MANAGER_PATH, MANAGER, "EnableUnitFiles", &request)
+            self.call::<_, (bool, Changes)>(MANAGER_PATH, MANAGER, "EnableUnitFiles", &request)
                 .await?
                 .1
         } else {
-            self.ask(MANAGER_PATH, MANAGER, "DisableUnitFiles", &(vec![unit], false)).await?
+            self.call(MANAGER_PATH, MANAGER, "DisableUnitFiles", &(vec![unit], false)).await?
         };
         if changes.is_empty() { Ok(()) } else { self.reload().await }
     }
 
     /// Resets the failures of a unit. systemd refuses that for a unit that is not loaded, which has none.
-    async fn forget_failures(&mut self, unit: &str) -> Result<(), SystemdError> {
-        let reset = self.ask(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
-        reset.or_else(|error| if error.is_refusal() { Ok(()) } else { Err(error) })
+    async fn reset_failed(&mut self, unit: &str) -> Result<(), SystemdError> {
+        let reset = self.call(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await;
+        reset.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
     }
 
     /// Makes systemd read all unit files again. Services are not affected.
@@ -288,7 +288,7 @@ impl Systemd {
     /// # Errors
     /// See [`SystemdError`].
     pub async fn reload(&mut self) -> Result<(), SystemdError> {
-        self.ask(MANAGER_PATH, MANAGER, "Reload", &()).await
+        self.call(MANAGER_PATH, MANAGER, "Reload", &()).await
     }
 
     /// Returns whether the unit's files have changed since systemd read them.
@@ -301,7 +301,7 @@ impl Systemd {
     }
 
     async fn path(&mut self, unit: &str) -> Result<OwnedObjectPath, SystemdError> {
-        self.ask(MANAGER_PATH, MANAGER, "LoadUnit", &(unit,)).await
+        self.call(MANAGER_PATH, MANAGER, "LoadUnit", &(unit,)).await
     }
 
     async fn get<T>(
@@ -322,11 +322,11 @@ impl Systemd {
         interface: &str,
         property: &str,
     ) -> Result<OwnedValue, SystemdError> {
-        let question = (interface, property);
-        self.ask(path.as_str(), "org.freedesktop.DBus.Properties", "Get", &question).await
+        let args = (interface, property);
+        self.call(path.as_str(), "org.freedesktop.DBus.Properties", "Get", &args).await
     }
 
-    async fn ask<B, R>(
+    async fn call<B, R>(
         &mut self,
         path: &str,
         interface: &str,
@@ -341,13 +341,13 @@ impl Systemd {
             Some(connection) => connection,
             None => Connection::system().await?,
         };
-        let asked = connection.call_method(Some(NAME), path, Some(interface), method, body);
-        let answer = timeout(ANSWER_TIMEOUT, asked).await.map_err(|_| SystemdError::Timeout)?;
+        let call = connection.call_method(Some(BUS_NAME), path, Some(interface), method, body);
+        let response = timeout(CALL_TIMEOUT, call).await.map_err(|_| SystemdError::Timeout)?;
         // After any other error, the next request makes a new connection.
-        if matches!(answer, Ok(_) | Err(zbus::Error::MethodError(..))) {
+        if matches!(response, Ok(_) | Err(zbus::Error::MethodError(..))) {
             self.connection = Some(connection);
         }
-        Ok(answer?.body().deserialize()?)
+        Ok(response?.body().deserialize()?)
     }
 }
 

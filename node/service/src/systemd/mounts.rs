@@ -13,11 +13,11 @@ use baton_host::store::release_of_tree;
 ///
 /// # Errors
 /// The process has ended, for example.
-pub fn release_of(process: u32, directory: &Path) -> io::Result<Option<(ReleaseId, PathBuf)>> {
+pub fn mounted_release(process: u32, directory: &Path) -> io::Result<Option<(ReleaseId, PathBuf)>> {
     // An administrator may have mounted a release for the whole server.
-    let of_server = mounts::points()?;
-    let own = mounts::of(process)?.into_iter().rev();
-    let own = own.filter(|it| it.point == directory || !of_server.contains(&it.point));
+    let host_points = mounts::points()?;
+    let own = mounts::for_process(process)?.into_iter().rev();
+    let own = own.filter(|mount| mount.point == directory || !host_points.contains(&mount.point));
     let release = |Mount { source, point }| Some((release_of_tree(&source)?, point));
     Ok(own.filter_map(release).min_by_key(|(_, point)| point.iter().count()))
 }
@@ -28,7 +28,8 @@ pub fn is_being_prepared(process: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
     let name = program.as_deref().ok().and_then(Path::file_name);
     // In the middle of an exec, a process has its new program, but no arguments yet.
-    let lacks_arguments =
-        || std::fs::read(format!("/proc/{process}/cmdline")).is_ok_and(|words| words.is_empty());
+    let lacks_arguments = || {
+        std::fs::read(format!("/proc/{process}/cmdline")).is_ok_and(|cmdline| cmdline.is_empty())
+    };
     name.is_some_and(|name| name == "systemd" || name == "systemd-executor" || lacks_arguments())
 }

@@ -8,7 +8,7 @@ use super::unit_file::write;
 use baton_host::config::UnitConfig;
 
 /// Socket unit of a service.
-pub struct Socket {
+pub struct SocketUnit {
     /// Name of the unit.
     pub name: String,
     address: SocketAddr,
@@ -16,7 +16,7 @@ pub struct Socket {
     placeholder: String,
 }
 
-impl Socket {
+impl SocketUnit {
     /// Returns the socket on which users reach the service of `unit`.
     pub fn shared(unit: &UnitConfig, port: u16) -> Self {
         Self::new(unit.stem(), (Ipv4Addr::UNSPECIFIED, port).into())
@@ -48,7 +48,7 @@ impl Socket {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn put(&self) -> io::Result<bool> {
+    pub fn write(&self) -> io::Result<bool> {
         let Self { name, address, placeholder } = self;
         let socket = format!(
             "# Written by baton. To change settings: systemctl edit {name}\n\

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use baton_spec::service::ProcessSpec;
 
-use baton_api::systemctl::quoted;
+use baton_api::systemctl::quote_argument;
 
 /// Script that sends the signal `$0` to the main process, and waits for its end. systemd then signals the remaining processes. The
 /// script runs as the service's user, because the variables of the release reach it.
@@ -15,25 +15,25 @@ const SCRIPT: &str = "exec 2>/dev/null; kill -$0 $MAINPID && kill -CONT $MAINPID
     while kill -0 $MAINPID; do /bin/sleep 0.05; done";
 
 /// Beginning of the lines for an old process, which stand at the end of a file. The id of that process's start follows.
-const OLD_PROCESS: &str = "\n# Until it has ended, the process of the previous release keeps its own settings. Its start: ";
+const OLD_PROCESS_HEADER: &str = "\n# Until it has ended, the process of the previous release keeps its own settings. Its start: ";
 
 /// Settings with which a unit stops its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stop {
+pub struct StopSettings {
     signal: i32,
     timeout_ms: u128,
 }
 
-impl Stop {
+impl StopSettings {
     /// Returns the settings of a release's process.
-    pub fn of(run: &ProcessSpec) -> Self {
+    pub fn from_run(run: &ProcessSpec) -> Self {
         // To systemd, a timeout of 0 means that there is none.
         let timeout_ms = run.stop_timeout.max(Duration::from_millis(1)).as_millis();
         Self { signal: run.signal(), timeout_ms }
     }
 
     /// Returns the settings that apply in the text of a unit file; `None` for a container, which has its own.
-    fn in_unit(text: &str) -> Option<Self> {
+    fn from_unit_text(text: &str) -> Option<Self> {
         let last = |key| text.lines().rev().find_map(|line| line.strip_prefix(key));
         let signal = last("KillSignal=")?.parse().ok()?;
         Some(Self {
@@ -48,40 +48,42 @@ impl Stop {
         let Self { signal, timeout_ms } = self;
         format!(
             "ExecStop=-:/bin/sh -c {} {signal}\nKillSignal={signal}\nTimeoutStopSec={timeout_ms}ms\n",
-            quoted(SCRIPT)
+            quote_argument(SCRIPT)
         )
     }
 }
 
 /// Returns the time limit for the stop in the text of a container's unit. The container itself knows its signal and its timeout.
-fn time_of_container(text: &str) -> Option<&str> {
+fn container_timeout(text: &str) -> Option<&str> {
     let mut lines = text.lines().rev();
-    lines.find_map(|it| it.strip_prefix("TimeoutStopSec=").or(it.strip_prefix("TimeoutSec=")))
+    lines.find_map(|line| line.strip_prefix("TimeoutStopSec=").or(line.strip_prefix("TimeoutSec=")))
 }
 
 /// Returns the lines to append to the `next` text of a unit, so that the process of the start `invocation` is stopped as the
-/// `present` text says. systemd would use the next settings for it, even if it is stopping already.
-pub fn for_old_process(present: &str, invocation: &str, next: &str) -> String {
-    let present = without_old_process(present, Some(invocation)).unwrap_or(present);
-    let lines = match Stop::in_unit(present) {
-        Some(old) if Some(old) == Stop::in_unit(next) => None,
+/// `current` text says. systemd would use the next settings for it, even if it is stopping already.
+pub fn for_old_process(current: &str, invocation: &str, next: &str) -> String {
+    let current = without_old_process(current, Some(invocation)).unwrap_or(current);
+    let lines = match StopSettings::from_unit_text(current) {
+        Some(old) if Some(old) == StopSettings::from_unit_text(next) => None,
         Some(old) => Some(format!("ExecStop=\n{}", old.lines())),
-        None => time_of_container(present)
-            .filter(|old| Some(*old) != time_of_container(next))
+        None => container_timeout(current)
+            .filter(|old| Some(*old) != container_timeout(next))
             .map(|old| format!("TimeoutStopSec={old}\n")),
     };
-    lines.map(|lines| format!("{OLD_PROCESS}{invocation}\n[Service]\n{lines}")).unwrap_or_default()
+    lines
+        .map(|lines| format!("{OLD_PROCESS_HEADER}{invocation}\n[Service]\n{lines}"))
+        .unwrap_or_default()
 }
 
 /// Whether the text of a unit has lines for an old process.
 pub fn has_old_process(text: &str) -> bool {
-    text.contains(OLD_PROCESS)
+    text.contains(OLD_PROCESS_HEADER)
 }
 
 /// Returns the text of a unit without the lines for an old process; `None` if there are none, or if that process is the one of the
 /// unit's present start, `invocation`.
 pub fn without_old_process<'a>(text: &'a str, invocation: Option<&str>) -> Option<&'a str> {
-    let (own, old) = text.split_once(OLD_PROCESS)?;
+    let (own, old) = text.split_once(OLD_PROCESS_HEADER)?;
     (old.lines().next() != invocation).then_some(own)
 }
 
@@ -92,21 +94,21 @@ mod tests {
     #[test]
     fn a_process_keeps_its_settings_however_often_the_unit_is_written() {
         let [old, new, newer] = [(3, 60_000), (15, 1_000), (2, 5)]
-            .map(|(signal, timeout_ms)| Stop { signal, timeout_ms });
-        let write = |present: &str, invocation, next: Stop| {
-            next.lines() + &for_old_process(present, invocation, &next.lines())
+            .map(|(signal, timeout_ms)| StopSettings { signal, timeout_ms });
+        let write = |current: &str, invocation, next: StopSettings| {
+            next.lines() + &for_old_process(current, invocation, &next.lines())
         };
         assert_eq!(write(&old.lines(), "a", old), old.lines());
         let first = write(&old.lines(), "a", new);
-        assert_eq!(Stop::in_unit(&first), Some(old));
-        assert_eq!(Stop::in_unit(&write(&first, "a", newer)), Some(old));
-        assert_eq!(Stop::in_unit(&write(&first, "b", newer)), Some(new));
+        assert_eq!(StopSettings::from_unit_text(&first), Some(old));
+        assert_eq!(StopSettings::from_unit_text(&write(&first, "a", newer)), Some(old));
+        assert_eq!(StopSettings::from_unit_text(&write(&first, "b", newer)), Some(new));
         assert_eq!(without_old_process(&first, Some("a")), None);
         assert_eq!(without_old_process(&first, Some("b")), Some(new.lines().as_str()));
     }
 
     #[test]
-    fn a_container_keeps_its_time() {
+    fn old_container_keeps_its_stop_timeout() {
         let (old, new) = ("TimeoutSec=660000ms\n", "TimeoutSec=70000ms\n");
         assert_eq!(for_old_process(old, "a", old), "");
         let first = new.to_owned() + &for_old_process(old, "a", new);

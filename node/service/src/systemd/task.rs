@@ -13,23 +13,23 @@ use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
 use super::{MANAGER, MANAGER_PATH, SERVICE, Systemd, SystemdError, UNIT, environment};
-use crate::launch::Occasion;
-use baton_files::access::Access;
+use crate::launch::TaskTrigger;
+use baton_files::access::FileAccess;
 use baton_host::store::write_atomically_with;
 
 /// Directory of unit files that a boot deletes.
-const UNITS: &str = "/run/systemd/system";
+const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 
 /// Beginnings of the names of these units.
 const TASK_PREFIX: &str = "baton-task-";
 const JOB_PREFIX: &str = "baton-job-";
 
 /// Interval at which the state is read while a unit stops.
-const STOP_LOOK_EVERY: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// State of a task's unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TaskState {
+pub enum TaskUnitState {
     /// The command runs, or is about to.
     Running,
     /// The command has ended with exit code 0.
@@ -54,27 +54,27 @@ pub enum TaskState {
 
 /// Returns the name of the unit. No two tasks share one. The runs of a job do, so that one journal has their output, unless the
 /// processes of earlier runs still hold units.
-pub(crate) fn free_unit_name(group: &GroupName, occasion: &Occasion, held: &[String]) -> String {
-    let stem = match occasion {
+pub(crate) fn free_unit_name(group: &GroupName, trigger: &TaskTrigger, held: &[String]) -> String {
+    let stem = match trigger {
         // A daemon of version 0.4 may have started the task.
-        Occasion::Task(permit, _)
-            if Path::new(&format!("{UNITS}/{TASK_PREFIX}{permit}.service")).exists() =>
+        TaskTrigger::Task(permit, _)
+            if Path::new(&format!("{RUNTIME_UNIT_DIR}/{TASK_PREFIX}{permit}.service")).exists() =>
         {
             format!("{TASK_PREFIX}{permit}")
         }
-        Occasion::Task(permit, name) => format!("{TASK_PREFIX}{group}:{name}:{permit}"),
-        Occasion::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
+        TaskTrigger::Task(permit, name) => format!("{TASK_PREFIX}{group}:{name}:{permit}"),
+        TaskTrigger::Job(run) => format!("{JOB_PREFIX}{}.{}", run.group, run.job),
     };
-    let further = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
+    let numbered = (2..=held.len() + 1).map(|number| format!("{stem}:{number}.service"));
     [format!("{stem}.service")]
         .into_iter()
-        .chain(further)
+        .chain(numbered)
         .find(|it| !held.contains(it))
         .unwrap_or_default()
 }
 
 /// Returns a value of `ExecStart` whose failure does not fail the unit, because systemd would then kill what the command has started.
-pub(crate) fn sparing_others(command: &str) -> String {
+pub(crate) fn ignore_failure(command: &str) -> String {
     command.replacen("\":", "\"-:", 1)
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn patterns(group: &GroupName) -> [String; 2] {
 }
 
 /// Returns the group of such a unit, and words such as "job report".
-pub(crate) fn title_of(unit: &str) -> Option<(&str, String)> {
+pub(crate) fn parse_unit_name(unit: &str) -> Option<(&str, String)> {
     let stem = unit.strip_suffix(".service")?;
     if let Some((group, rest)) = stem.strip_prefix(TASK_PREFIX).and_then(|it| it.split_once(':')) {
         return Some((group, format!("task {}", rest.split(':').next()?)));
@@ -105,16 +105,16 @@ pub(crate) fn is_job_of(unit: &str, group: &GroupName) -> bool {
 }
 
 /// Returns the text of the unit file. `settings` are lines of its section `[Service]`.
-pub fn text(
-    (occasion, title): (&Occasion, &str),
+pub fn render(
+    (trigger, title): (&TaskTrigger, &str),
     settings: &str,
     command: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> String {
     // The leader relies on this time when the server of a run is silent.
-    let stop = match occasion {
-        Occasion::Task(..) => String::new(),
-        Occasion::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_TIMEOUT.as_secs()),
+    let stop = match trigger {
+        TaskTrigger::Task(..) => String::new(),
+        TaskTrigger::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_TIMEOUT.as_secs()),
     };
     format!(
         "# Written by baton for one run.\n\
@@ -129,7 +129,7 @@ pub fn text(
          TimeoutStartSec={}ms\n\
          {stop}",
         title.replace('%', "%%"),
-        within.as_millis(),
+        timeout.as_millis(),
     )
 }
 
@@ -137,14 +137,14 @@ pub fn text(
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn put(name: &str, text: &str) -> io::Result<bool> {
-    let text = &*baton_host::older_systemd::fitted(text)?;
-    let path = Path::new(UNITS).join(name);
-    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+pub fn write(name: &str, text: &str) -> io::Result<bool> {
+    let text = &*baton_host::systemd_compat::adapt_unit(text)?;
+    let path = Path::new(RUNTIME_UNIT_DIR).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
         return Ok(false);
     }
-    Access::Public.directory(UNITS)?;
-    write_atomically_with(Access::Public, &path, text.as_bytes())
+    FileAccess::Public.ensure_directory(RUNTIME_UNIT_DIR)?;
+    write_atomically_with(FileAccess::Public, &path, text.as_bytes())
         .map_err(io::Error::other)
         .map(|()| true)
 }
@@ -154,10 +154,10 @@ impl Systemd {
     ///
     /// # Errors
     /// See [`SystemdError`].
-    pub async fn task(&mut self, unit: &str) -> Result<TaskState, SystemdError> {
+    pub async fn task_state(&mut self, unit: &str) -> Result<TaskUnitState, SystemdError> {
         // The order matters: a job that is over has set the state.
         if self.has_job(unit).await? {
-            return Ok(TaskState::Running);
+            return Ok(TaskUnitState::Running);
         }
         let path = self.path(unit).await?;
         let active: String = self.get(&path, UNIT, "ActiveState").await?;
@@ -168,31 +168,31 @@ impl Systemd {
             "active" if unit.starts_with(JOB_PREFIX) => {
                 let how: i32 = self.get(&path, SERVICE, "ExecMainCode").await?;
                 match self.get(&path, SERVICE, "ExecMainStatus").await? {
-                    0 => TaskState::Succeeded,
-                    code if how == libc::CLD_EXITED => TaskState::Failed { invocation, code },
-                    _ => TaskState::Interrupted { invocation, result: "signal".to_owned() },
+                    0 => TaskUnitState::Succeeded,
+                    code if how == libc::CLD_EXITED => TaskUnitState::Failed { invocation, code },
+                    _ => TaskUnitState::Interrupted { invocation, result: "signal".to_owned() },
                 }
             }
-            "active" => TaskState::Succeeded,
+            "active" => TaskUnitState::Succeeded,
             "failed" => {
                 let result: String = self.get(&path, SERVICE, "Result").await?;
                 match result.as_str() {
                     "exit-code" => {
                         let code = self.get(&path, SERVICE, "ExecMainStatus").await?;
-                        TaskState::Failed { invocation, code }
+                        TaskUnitState::Failed { invocation, code }
                     }
-                    _ => TaskState::Interrupted { invocation, result },
+                    _ => TaskUnitState::Interrupted { invocation, result },
                 }
             }
-            "inactive" => TaskState::Unknown,
-            _ => TaskState::Running,
+            "inactive" => TaskUnitState::Unknown,
+            _ => TaskUnitState::Running,
         })
     }
 
     /// Returns the number of a unit's processes.
     pub(crate) async fn process_count(&mut self, unit: &str) -> Result<usize, SystemdError> {
         match self
-            .ask::<_, Vec<(String, u32, String)>>(
+            .call::<_, Vec<(String, u32, String)>>(
                 MANAGER_PATH,
                 MANAGER,
                 "GetUnitProcesses",
@@ -201,27 +201,27 @@ impl Systemd {
             .await
         {
             // systemd has unloaded the unit.
-            Err(error) if error.is_refusal() => Ok(0),
+            Err(error) if error.is_rejection() => Ok(0),
             processes => processes.map(|it| it.len()),
         }
     }
 
-    /// Stops the units of tasks or jobs that `is_meant` chooses by name, and deletes their files. systemd would list a failed one for ever.
+    /// Stops the units of tasks or jobs that `is_selected` chooses by name, and deletes their files. systemd would list a failed one for ever.
     ///
     /// # Errors
     /// systemd does not answer, or a file cannot be deleted.
     pub async fn clear_runs(
         &mut self,
-        is_meant: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool,
     ) -> Result<(), SystemdError> {
-        let Ok(entries) = std::fs::read_dir(UNITS) else { return Ok(()) };
+        let Ok(entries) = std::fs::read_dir(RUNTIME_UNIT_DIR) else { return Ok(()) };
         for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if !is_meant(&name) {
+            if !is_selected(&name) {
                 continue;
             }
             self.clear(&name).await?;
-            environment::forget(&name);
+            environment::remove_kept_output(&name);
             let deleted = std::fs::remove_file(entry.path());
             deleted.map_err(|error| SystemdError::File(entry.path(), error))?;
         }
@@ -230,17 +230,17 @@ impl Systemd {
 
     /// Stops a unit, waits until none of its processes is left, and forgets how it has ended.
     pub(crate) async fn clear(&mut self, unit: &str) -> Result<(), SystemdError> {
-        match self.ask(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
+        match self.call(MANAGER_PATH, MANAGER, "StopUnit", &(unit, "replace")).await {
             Ok::<OwnedObjectPath, _>(_) => {}
             // systemd has unloaded the unit.
-            Err(error) if error.is_refusal() => return Ok(()),
+            Err(error) if error.is_rejection() => return Ok(()),
             Err(error) => return Err(error),
         }
         while self.has_job(unit).await? {
-            sleep(STOP_LOOK_EVERY).await;
+            sleep(STOP_POLL_INTERVAL).await;
         }
-        match self.ask::<_, ()>(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await {
-            Err(error) if !error.is_refusal() => Err(error),
+        match self.call::<_, ()>(MANAGER_PATH, MANAGER, "ResetFailedUnit", &(unit,)).await {
+            Err(error) if !error.is_rejection() => Err(error),
             _ => Ok(()),
         }
     }

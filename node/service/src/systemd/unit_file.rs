@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_spec::service::ProcessSpec;
 
-use super::environment::Exports;
-use super::stop::Stop;
-use super::{UNITS, environment};
+use super::environment::ExportHandling;
+use super::stop::StopSettings;
+use super::{UNIT_DIR, environment};
 use crate::boot::UNIT_LINES;
 use crate::directory::persist;
-use baton_api::systemctl::quoted;
-use baton_files::access::Access;
+use baton_api::systemctl::quote_argument;
+use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically_with;
 
@@ -22,7 +22,7 @@ use baton_host::store::write_atomically_with;
 const WANTED_BY: &str = "multi-user.target.wants";
 
 /// Release that a unit runs.
-pub struct Program<'a> {
+pub struct UnitSpec<'a> {
     /// Name and version of the release, for people.
     pub title: String,
     /// Directory of the release's files.
@@ -30,7 +30,7 @@ pub struct Program<'a> {
     /// Lines that mount the paths of `writable`.
     pub writable: String,
     /// Lines of the unit that the service had before its conversion.
-    pub carried: String,
+    pub inherited: String,
     /// Further place at which the release appears, with its paths of `persist` and `writable`.
     pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
@@ -46,20 +46,20 @@ pub struct Program<'a> {
 }
 
 /// Characters that give a program special rights if its name begins with them (systemd.service(5)).
-const PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
+const EXEC_PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
 
 /// Refuses a release that would get rights of root by this unit.
 ///
 /// # Errors
 /// The reason, for people.
-pub fn check(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), String> {
+pub fn check_privileges(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), String> {
     let program = run.command.first().map(String::as_str).unwrap_or_default();
-    if program.starts_with(PREFIXES) {
+    if program.starts_with(EXEC_PREFIXES) {
         return Err(format!(
             "a command in its baton.toml begins with {program}: write ./{program}"
         ));
     }
-    match loader(run).filter(|_| !unit.environment.command.is_empty()) {
+    match find_loader_variable(run).filter(|_| !unit.environment.command.is_empty()) {
         Some(name) => Err(format!(
             "run.env in its baton.toml sets {name}, which is refused where node.toml has an env_command"
         )),
@@ -68,43 +68,43 @@ pub fn check(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), String> {
 }
 
 /// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
-fn loader(run: &ProcessSpec) -> Option<&String> {
-    run.env.keys().find(|name| is_loader(name))
+fn find_loader_variable(run: &ProcessSpec) -> Option<&String> {
+    run.env.keys().find(|name| is_loader_variable(name))
 }
 
 /// Returns whether a variable of this name is such a one.
-pub(crate) fn is_loader(name: &str) -> bool {
+pub(crate) fn is_loader_variable(name: &str) -> bool {
     name.starts_with("LD_") || name == "GCONV_PATH"
 }
 
 /// Returns the text of the unit file. The unit names the directory of one release, and so changes the files and the
 /// command in one step. `before` has further lines, which come before that command.
-pub fn text(unit: &UnitConfig, program: &Program<'_>, before: &str) -> String {
-    let Program { title, tree, run, data_dir, .. } = program;
+pub fn render(unit: &UnitConfig, program: &UnitSpec<'_>, before: &str) -> String {
+    let UnitSpec { title, tree, run, data_dir, .. } = program;
     let lines = format!(
         "{}{before}ExecStart={}\n{}",
         settings(unit, program),
         command(tree, &unit.directory, &run.command),
-        Stop::of(run).lines(),
+        StopSettings::from_run(run).lines(),
     );
-    frame(unit, title, data_dir, "", &lines)
+    render_template(unit, title, data_dir, "", &lines)
 }
 
-/// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `needs`.
-pub(crate) fn frame(
+/// Returns the text of a unit file around `lines` for its section `[Service]`. The unit starts after the units in `dependencies`.
+pub(crate) fn render_template(
     unit: &UnitConfig,
     title: &str,
     data_dir: &Path,
-    needs: &str,
+    dependencies: &str,
     lines: &str,
 ) -> String {
-    let needs = format!("network-online.target {needs}");
+    let dependencies = format!("network-online.target {dependencies}");
     format!(
         "# Written by baton at each deployment. To change settings: systemctl edit {stem}\n\
          [Unit]\n\
          Description={title}, deployed by baton\n\
-         Wants={needs}\n\
-         After={needs}\n\
+         Wants={dependencies}\n\
+         After={dependencies}\n\
          # At a shutdown, baton drains the service before systemd stops it.\n\
          Before=baton.service\n\
          {UNIT_LINES}\
@@ -122,22 +122,22 @@ pub(crate) fn frame(
         stem = unit.stem(),
         title = title.replace('%', "%%"),
         data_dir = data_dir.display(),
-        needs = needs.trim_end(),
+        dependencies = dependencies.trim_end(),
     )
 }
 
 /// Returns the lines that give a program its user, files and environment.
-pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
-    let Program { tree, writable, carried, user, data_dir, variables, .. } = program;
+pub fn settings(unit: &UnitConfig, program: &UnitSpec<'_>) -> String {
+    let UnitSpec { tree, writable, inherited: carried, user, data_dir, variables, .. } = program;
     let files = format!(
         "BindReadOnlyPaths={}:{}\n{}{writable}",
         tree.display(),
         unit.directory.display(),
-        persist::mounts(unit)
+        persist::bind_mount_lines(unit)
     );
     let again = program
         .former_directory
-        .map(|former| mounted_again(&files, &unit.directory, former))
+        .map(|former| mirror_mounts(&files, &unit.directory, former))
         .unwrap_or_default();
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
@@ -155,18 +155,18 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
         directory = unit.directory.display(),
         data_dir = data_dir.display(),
         variables = variables.display(),
-        environment = environment::lines(unit, Exports::Read),
+        environment = environment::lines(unit, ExportHandling::Stripped),
     )
 }
 
 /// Returns the lines that mount below `former` what `mounts` puts below `directory`. A link would be simpler, but systemd makes none.
-fn mounted_again(mounts: &str, directory: &Path, former: &Path) -> String {
+fn mirror_mounts(mounts: &str, directory: &Path, former: &Path) -> String {
     let again = |line: &str| {
         let (key, paths) = line.split_once('=')?;
-        let (source, place) = paths.split_once(':').unwrap_or((paths, paths));
-        let place: PathBuf =
-            former.iter().chain(Path::new(place).strip_prefix(directory).ok()?).collect();
-        Some(format!("{key}={source}:{}\n", place.display()))
+        let (source, target) = paths.split_once(':').unwrap_or((paths, paths));
+        let target: PathBuf =
+            former.iter().chain(Path::new(target).strip_prefix(directory).ok()?).collect();
+        Some(format!("{key}={source}:{}\n", target.display()))
     };
     mounts.lines().filter_map(again).collect()
 }
@@ -175,16 +175,16 @@ fn mounted_again(mounts: &str, directory: &Path, former: &Path) -> String {
 /// `:` keeps systemd from replacing variables.
 pub fn command(tree: &Path, directory: &Path, command: &[String]) -> String {
     let Some((program, arguments)) = command.split_first() else { return String::new() };
-    let is_own = program.contains('/') || tree.join(program).is_file();
-    let program = if is_own { directory.join(program) } else { program.into() };
-    let first = quoted(&format!(":{}", program.display()));
-    let words = [first].into_iter().chain(arguments.iter().map(|word| quoted(word)));
-    words.collect::<Vec<_>>().join(" ")
+    let is_in_release = program.contains('/') || tree.join(program).is_file();
+    let program = if is_in_release { directory.join(program) } else { program.into() };
+    let first = quote_argument(&format!(":{}", program.display()));
+    let args = [first].into_iter().chain(arguments.iter().map(|arg| quote_argument(arg)));
+    args.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the path of the unit file.
 pub fn path(unit: &UnitConfig) -> PathBuf {
-    Path::new(UNITS).join(&unit.name)
+    Path::new(UNIT_DIR).join(&unit.name)
 }
 
 /// Writes the unit file, and lets systemd start a new unit at boot. Returns whether anything has changed, so that systemd
@@ -192,12 +192,12 @@ pub fn path(unit: &UnitConfig) -> PathBuf {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn put(unit: &UnitConfig, text: &str) -> io::Result<bool> {
+pub fn install(unit: &UnitConfig, text: &str) -> io::Result<bool> {
     let path = path(unit);
     if !path.exists() {
         // Before the file, because an administrator may disable the unit later.
-        let wants = Path::new(UNITS).join(WANTED_BY);
-        Access::Public.directory(&wants)?;
+        let wants = Path::new(UNIT_DIR).join(WANTED_BY);
+        FileAccess::Public.ensure_directory(&wants)?;
         match symlink(&path, wants.join(&unit.name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
@@ -216,7 +216,7 @@ pub fn remove(unit: &UnitConfig) -> io::Result<()> {
 
 /// Like [`remove`], for a unit of which only the name is known.
 pub(crate) fn remove_named(name: &str) -> io::Result<()> {
-    let files = [Path::new(UNITS).join(WANTED_BY).join(name), Path::new(UNITS).join(name)];
+    let files = [Path::new(UNIT_DIR).join(WANTED_BY).join(name), Path::new(UNIT_DIR).join(name)];
     files.iter().filter(|file| file.symlink_metadata().is_ok()).try_for_each(std::fs::remove_file)
 }
 
@@ -226,32 +226,32 @@ pub(crate) fn remove_named(name: &str) -> io::Result<()> {
 /// The link between their directories cannot be made.
 pub fn share_drop_ins(first: &UnitConfig, second: &UnitConfig) -> io::Result<()> {
     let [first, second] =
-        [first, second].map(|unit| Path::new(UNITS).join(format!("{}.d", unit.name)));
-    Access::Public.directory(&first)?;
+        [first, second].map(|unit| Path::new(UNIT_DIR).join(format!("{}.d", unit.name)));
+    FileAccess::Public.ensure_directory(&first)?;
     if second.exists() { Ok(()) } else { symlink(first, second) }
 }
 
 /// Writes the file of any unit, and returns whether it has changed.
 pub(crate) fn write(name: &str, text: &str) -> io::Result<bool> {
-    let text = &*baton_host::older_systemd::fitted(text)?;
-    let path = Path::new(UNITS).join(name);
-    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+    let text = &*baton_host::systemd_compat::adapt_unit(text)?;
+    let path = Path::new(UNIT_DIR).join(name);
+    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
         return Ok(false);
     }
-    write_atomically_with(Access::Public, &path, text.as_bytes()).map_err(io::Error::other)?;
+    write_atomically_with(FileAccess::Public, &path, text.as_bytes()).map_err(io::Error::other)?;
     Ok(true)
 }
 
 /// Returns the text of a file for `EnvironmentFile=`.
-pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub fn render_env_file<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let variables = variables.collect_map();
     let line = |(name, value): (&str, &str)| {
         let mut escaped = String::with_capacity(value.len());
-        for sign in value.chars() {
-            if matches!(sign, '"' | '\\' | '`' | '$') {
+        for character in value.chars() {
+            if matches!(character, '"' | '\\' | '`' | '$') {
                 escaped.push('\\');
             }
-            escaped.push(sign);
+            escaped.push(character);
         }
         format!("{name}=\"{escaped}\"\n")
     };
@@ -265,12 +265,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_keeps_its_words_and_finds_the_releases_own_program() {
+    fn command_quotes_arguments_and_resolves_release_executables() {
         let tree = tempfile::tempdir().unwrap();
         std::fs::write(tree.path().join("server"), "").unwrap();
-        let command = |words: &[&str]| {
-            let words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
-            command(tree.path(), Path::new("/srv/shop"), &words)
+        let command = |args: &[&str]| {
+            let args: Vec<_> = args.iter().map(|arg| (*arg).to_owned()).collect();
+            command(tree.path(), Path::new("/srv/shop"), &args)
         };
         assert_eq!(command(&["./server", "a b"]), r#"":/srv/shop/./server" "a b""#);
         assert_eq!(command(&["server"]), r#"":/srv/shop/server""#);
@@ -282,19 +282,19 @@ mod tests {
         let unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &["uploads".to_owned()]);
         let run =
             ProcessSpec { command: vec!["./server".to_owned()], ..ProcessSpec::for_custom_unit() };
-        let program = Program {
+        let program = UnitSpec {
             title: "shop v1".to_owned(),
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &ProcessSpec { stop_timeout: Duration::from_millis(1500), ..run },
             writable: String::new(),
-            carried: String::new(),
+            inherited: String::new(),
             former_directory: None,
             user: "baton-web",
             home: None,
             data_dir: Path::new("/var/lib/baton"),
             variables: Path::new("/var/lib/baton/run/web/variables"),
         };
-        let text = text(&unit.unwrap(), &program, "");
+        let text = render(&unit.unwrap(), &program, "");
         let mounts = "\nTemporaryFileSystem=/var/lib/baton:ro\n\
              BindReadOnlyPaths=/var/lib/baton/releases/shop/ab/tree:/srv/shop\nBindPaths=/srv/shop/uploads\n";
         assert!(text.contains(mounts), "{text}");
@@ -303,23 +303,25 @@ mod tests {
     }
 
     #[test]
-    fn a_release_gets_no_rights_of_root() {
+    fn release_cannot_gain_root_privileges() {
         let mut unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &[]).unwrap();
         let run = |program: &str, variable: &str| ProcessSpec {
             command: vec![program.to_owned()],
             env: [(variable.to_owned(), "x".to_owned())].into(),
             ..ProcessSpec::for_custom_unit()
         };
-        assert!(check(&unit, &run("+sh", "A")).unwrap_err().contains("./+sh"));
-        check(&unit, &run("sh", "LD_PRELOAD")).unwrap();
+        assert!(check_privileges(&unit, &run("+sh", "A")).unwrap_err().contains("./+sh"));
+        check_privileges(&unit, &run("sh", "LD_PRELOAD")).unwrap();
         unit.environment.command = vec!["vault".to_owned()];
-        assert!(check(&unit, &run("sh", "LD_PRELOAD")).unwrap_err().contains("LD_PRELOAD"));
-        check(&unit, &run("./+sh", "LDAP_HOST")).unwrap();
+        assert!(
+            check_privileges(&unit, &run("sh", "LD_PRELOAD")).unwrap_err().contains("LD_PRELOAD")
+        );
+        check_privileges(&unit, &run("./+sh", "LDAP_HOST")).unwrap();
     }
 
     #[test]
     fn variables_keep_their_values() {
-        let text = variables([("B", "a \"$b\""), ("A", "\\")].into_iter());
+        let text = render_env_file([("B", "a \"$b\""), ("A", "\\")].into_iter());
         assert_eq!(text, "A=\"\\\\\"\nB=\"a \\\"\\$b\\\"\"\n");
     }
 }

@@ -7,9 +7,9 @@ const BYTES_MAX: usize = 6_000;
 
 /// Value of each cookie.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Cookies(BTreeMap<String, String>);
+pub(super) struct CookieJar(BTreeMap<String, String>);
 
-impl Cookies {
+impl CookieJar {
     /// Takes a line `Set-Cookie`. An empty value removes the cookie.
     pub(super) fn set(&mut self, line: &str) {
         let pair = line.split(';').next().unwrap_or_default();

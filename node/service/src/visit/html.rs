@@ -5,7 +5,7 @@ use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
 
 /// Returns the styles, scripts and images of the page at `address`, in their order. The text may be cut short.
-pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (ResourceKind, Url)> {
+pub(super) fn assets(page: &[u8], address: &Url) -> impl Iterator<Item = (ResourceKind, Url)> {
     let mut emitter = DefaultEmitter::default();
     // Otherwise tags in the text of a script would count.
     emitter.naively_switch_states(true);

@@ -10,8 +10,8 @@ use super::*;
 /// Beginning of a page whose end is written again and again, until the client leaves.
 const ENDLESS: &str = "200 OK\r\ncontent-type: text/html\r\n\r\n<p>";
 
-/// Visits `/` of a service that answers each path by `answer`. Returns the findings, and the requests that have arrived.
-async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
+/// Visits `/` of a service that answers each path by `respond`. Returns the findings, and the requests that have arrived.
+async fn visit(respond: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (authority, requests) = (listener.local_addr().unwrap().to_string(), Arc::default());
     let arrived: Arc<Mutex<Vec<String>>> = Arc::clone(&requests);
@@ -20,7 +20,7 @@ async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
             let mut request = [0; 2048];
             let count = stream.read(&mut request).await.unwrap();
             let request = String::from_utf8_lossy(&request[..count]).into_owned();
-            let text = answer(request.split(' ').nth(1).unwrap());
+            let text = respond(request.split(' ').nth(1).unwrap());
             arrived.lock().unwrap().push(request);
             tokio::spawn(async move {
                 let mut next = format!("HTTP/1.1 {text}");
@@ -38,8 +38,13 @@ async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
     let headers = [("host", "shop.example"), ("cookie", "admin=1")];
     let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let question = HttpProbeOptions { headers, ..HttpProbeOptions::default() };
-    let visitor =
-        Visitor { authority, question, site: None, user: None, within: Duration::from_secs(60) };
+    let visitor = VisitClient {
+        authority,
+        options: question,
+        site: None,
+        user: None,
+        timeout: Duration::from_secs(60),
+    };
     let stops = visitor.visit(&["/".to_owned()]).await;
     (stops.iter().map(ToString::to_string).collect(), requests.lock().unwrap().clone())
 }
@@ -53,8 +58,8 @@ fn redirect(to: &str) -> String {
 }
 
 #[tokio::test]
-async fn only_the_files_of_the_same_site_are_asked_for_and_with_its_own_cookies() {
-    let (found, requests) = visit(|path| match path {
+async fn only_same_site_assets_are_fetched_with_the_sites_cookies() {
+    let (results, requests) = visit(|path| match path {
         "/" => redirect("http://shop.example/en/home\r\nset-cookie: a=b"),
         "/en/home" => page(
             "<LINK REL='Preload StyleSheet' href=a.css?v=1&amp;w=2><link rel=icon href=/i.ico><a href=/delete>x</a>\
@@ -67,13 +72,13 @@ async fn only_the_files_of_the_same_site_are_asked_for_and_with_its_own_cookies(
         _ => "404 Not Found\r\n\r\n".to_owned(),
     })
     .await;
-    let wanted = [
+    let expected = [
         "/ leads to /en/home, which answers 200",
         "the style sheet /en/a.css answers 200",
         "the script /static/app.js answers with a page in place of the file",
         "the image /static/%C3%BC.png answers 404",
     ];
-    assert_eq!((found, requests.len()), (wanted.map(String::from).to_vec(), 5));
+    assert_eq!((results, requests.len()), (expected.map(String::from).to_vec(), 5));
     for request in requests {
         assert!(request.starts_with("GET ") && request.contains("host: shop.example\r\n"));
         assert!(request.contains("user-agent: baton-visit") && !request.contains("admin"));
@@ -82,21 +87,21 @@ async fn only_the_files_of_the_same_site_are_asked_for_and_with_its_own_cookies(
 }
 
 #[tokio::test]
-async fn a_redirect_to_https_or_to_another_host_is_no_loop() {
+async fn redirect_to_https_or_another_host_is_not_a_loop() {
     assert_eq!(visit(|_| redirect("/")).await.0, ["/ redirects in a loop"]);
     assert_eq!(visit(|it| redirect(&format!("{it}a"))).await.0, ["/ redirects in a loop"]);
-    let (found, requests) = visit(|_| redirect("/\r\nset-cookie: a=b")).await;
-    assert_eq!((found.concat().as_str(), requests.len()), ("/ redirects in a loop", 2));
-    for answer in
+    let (results, requests) = visit(|_| redirect("/\r\nset-cookie: a=b")).await;
+    assert_eq!((results.concat().as_str(), requests.len()), ("/ redirects in a loop", 2));
+    for respond in
         [|_: &str| redirect("https://shop.example/"), |_: &str| redirect("//sso.example/")]
     {
-        let (found, requests) = visit(answer).await;
-        assert_eq!((found, requests.len()), (vec!["/ answers 302".to_owned()], 1));
+        let (results, requests) = visit(respond).await;
+        assert_eq!((results, requests.len()), (vec!["/ answers 302".to_owned()], 1));
     }
 }
 
 #[tokio::test]
-async fn a_page_of_a_gigabyte_with_millions_of_images_costs_nine_requests() {
-    let answer = |path: &str| if path == "/" { ENDLESS } else { "200 OK\r\n\r\n" }.to_owned();
-    assert_eq!(visit(answer).await.1.len(), 1 + IMAGES_MAX);
+async fn endless_page_causes_a_bounded_number_of_requests() {
+    let respond = |path: &str| if path == "/" { ENDLESS } else { "200 OK\r\n\r\n" }.to_owned();
+    assert_eq!(visit(respond).await.1.len(), 1 + IMAGES_MAX);
 }

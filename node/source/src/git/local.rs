@@ -11,7 +11,7 @@ use super::command::git;
 use super::without_credentials;
 
 /// Pointers about which git is asked, one by one. Any further ones count as files that are missing.
-const POINTERS_ASKED_MAX: usize = 100;
+const POINTER_QUERIES_MAX: usize = 100;
 
 /// Returns the commit that is checked out where `directory` is; `None` if it is in no repository.
 pub fn origin_of(directory: &Path) -> Option<Origin> {
@@ -33,23 +33,23 @@ pub fn origin_of(directory: &Path) -> Option<Origin> {
 }
 
 pub(super) fn has_lfs() -> bool {
-    answer(Path::new("/"), &["lfs", "version"], None).is_some()
+    query(Path::new("/"), &["lfs", "version"], None).is_some()
 }
 
 /// Splits pointers of Git LFS into those that stand for a missing file, and those that their repository keeps as plain text, such as
 /// the data of a test. Outside of a repository, all are of the first kind.
 pub fn split_by_lfs(directory: &Path, pointers: Vec<PathBuf>) -> (Vec<PathBuf>, Vec<PathBuf>) {
-    let mut asked = 0;
+    let mut queries = 0;
     pointers.into_iter().partition(|path| {
-        asked += 1;
-        let filter = || answer(directory, &["check-attr", "filter"], Some(path));
-        asked > POINTERS_ASKED_MAX || filter().is_none_or(|it| it.trim_end().ends_with(": lfs"))
+        queries += 1;
+        let filter = || query(directory, &["check-attr", "filter"], Some(path));
+        queries > POINTER_QUERIES_MAX || filter().is_none_or(|it| it.trim_end().ends_with(": lfs"))
     })
 }
 
 /// Returns whether git tracks a file below `directory`.
 pub fn is_tracked(directory: &Path, path: &Path) -> bool {
-    answer(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
+    query(directory, &["ls-files", "--error-unmatch"], Some(path)).is_some()
 }
 
 /// Returns whether git ignores a path below `directory`, and does not track it.
@@ -81,15 +81,15 @@ pub fn files(directory: &Path) -> Option<Vec<PathBuf>> {
 
 /// Returns the paths below `directory` that git tracks and that are not there: deleted files, those outside of a sparse checkout, and
 /// submodules that were never fetched. `git status` shows only the first kind.
-pub fn lacking(directory: &Path) -> Vec<PathBuf> {
+pub fn missing_paths(directory: &Path) -> Vec<PathBuf> {
     const SUBMODULE: &str = "160000 ";
-    let listed = answer(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
-    let lacking_at = |line: &str| {
-        let Some((facts, path)) = line.split_once('\t') else { return Vec::new() };
+    let listed = query(directory, &["ls-files", "-z", "--stage"], None).unwrap_or_default();
+    let missing_at = |line: &str| {
+        let Some((mode_and_id, path)) = line.split_once('\t') else { return Vec::new() };
         let (path, inner) = (PathBuf::from(path), directory.join(path));
-        match (facts.starts_with(SUBMODULE), inner.symlink_metadata()) {
+        match (mode_and_id.starts_with(SUBMODULE), inner.symlink_metadata()) {
             (true, Ok(found)) if found.is_dir() && inner.join(".git").exists() => {
-                lacking(&inner).iter().map(|it| path.join(it)).collect()
+                missing_paths(&inner).iter().map(|it| path.join(it)).collect()
             }
             (true, Ok(_)) if inner.read_dir().is_ok_and(|mut it| it.next().is_none()) => {
                 vec![path.join("")]
@@ -98,12 +98,12 @@ pub fn lacking(directory: &Path) -> Vec<PathBuf> {
             (_, Err(_)) => vec![path],
         }
     };
-    listed.split('\0').flat_map(lacking_at).collect()
+    listed.split('\0').flat_map(missing_at).collect()
 }
 
 /// Returns whether `directory` has a file that git neither tracks nor ignores.
 pub fn has_untracked(directory: &Path) -> bool {
-    answer(
+    query(
         directory,
         &[
             "ls-files",
@@ -118,30 +118,30 @@ pub fn has_untracked(directory: &Path) -> bool {
 }
 
 /// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.
-pub fn is_refused(directory: &Path) -> bool {
+pub fn is_unreadable_repository(directory: &Path) -> bool {
     directory.ancestors().any(|it| it.join(".git").exists())
-        && answer(directory, &["rev-parse"], None).is_none()
+        && query(directory, &["rev-parse"], None).is_none()
 }
 
 /// Returns the commit whose id begins with `text`, in the repository where `directory` is.
-pub fn commit_named(directory: &Path, text: &str) -> Option<String> {
-    text.chars().all(|sign| sign.is_ascii_hexdigit()).then_some(())?;
-    let question = ["rev-parse", "--verify", &format!("{text}^{{commit}}")];
-    Some(answer(directory, &question, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
+pub fn commit_with_prefix(directory: &Path, text: &str) -> Option<String> {
+    text.chars().all(|character| character.is_ascii_hexdigit()).then_some(())?;
+    let args = ["rev-parse", "--verify", &format!("{text}^{{commit}}")];
+    Some(query(directory, &args, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
 }
 
 /// Returns whether `directory` is in a repository with its whole history, in which `commit` does not lead to the one that is checked out.
 pub fn is_outside_history(directory: &Path, commit: &str) -> bool {
-    commit.chars().all(|sign| sign.is_ascii_hexdigit())
-        && answer(directory, &["rev-parse", "--is-shallow-repository", "HEAD"], None)
+    commit.chars().all(|character| character.is_ascii_hexdigit())
+        && query(directory, &["rev-parse", "--is-shallow-repository", "HEAD"], None)
             .is_some_and(|it| it.starts_with("false"))
-        && answer(directory, &["merge-base", "--is-ancestor", commit, "HEAD"], None).is_none()
+        && query(directory, &["merge-base", "--is-ancestor", commit, "HEAD"], None).is_none()
 }
 
 /// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
-fn answer(directory: &Path, question: &[&str], file: Option<&Path>) -> Option<String> {
+fn query(directory: &Path, args: &[&str], file: Option<&Path>) -> Option<String> {
     let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));
-    git.args(question).stderr(Stdio::null());
+    git.args(args).stderr(Stdio::null());
     if let Some(name) = file.and_then(Path::file_name) {
         git.arg("--").arg(name);
     }

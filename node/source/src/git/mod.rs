@@ -12,21 +12,21 @@ use std::process::Command;
 use baton_base::id::Version;
 use baton_release::origin::Origin;
 
-use super::contents::{self, Contents};
-use super::github::Token;
-use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
-use command::{ask, git, run, set_secretly, succeeds};
+use super::contents::{self, DirectoryScan};
+use super::github::GithubToken;
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
+use command::{git, query_remote, run, set_secret_config, try_run};
 use local::has_lfs;
 
-pub use local::{commit_named, is_outside_history, is_tracked, origin_of, split_by_lfs};
-pub use local::{files, has_untracked, is_ignored, is_refused, lacking};
+pub use local::{commit_with_prefix, is_outside_history, is_tracked, origin_of, split_by_lfs};
+pub use local::{files, has_untracked, is_ignored, is_unreadable_repository, missing_paths};
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.
-const GITHUB: &str = "github:";
+const GITHUB_PREFIX: &str = "github:";
 
 /// Prefix of any other repository: `git+URL#REFERENCE`.
-const GIT: &str = "git+";
+const GIT_PREFIX: &str = "git+";
 
 /// Repository with the branch, tag or commit to release.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Repository {
     url: String,
     reference: String,
     /// Token for a private repository on GitHub.
-    token: Option<Token>,
+    token: Option<GithubToken>,
 }
 
 /// Reference to the latest commit of the default branch.
@@ -48,7 +48,7 @@ const LFS_FILTER: [&str; 4] =
     ["-c", "filter.lfs.process=git-lfs filter-process", "-c", "filter.lfs.required=true"];
 
 /// Parts of git's messages about a host that wants other credentials.
-const REFUSED_LOGIN: [&str; 2] = ["could not read Username", "Authentication failed"];
+const AUTH_FAILURE_MESSAGES: [&str; 2] = ["could not read Username", "Authentication failed"];
 
 /// Files of a commit.
 #[derive(Debug)]
@@ -64,11 +64,11 @@ pub struct Checkout {
 impl Repository {
     /// Parses the address of a repository; `None` if `text` is something else.
     pub fn parse(text: &str) -> Option<Self> {
-        let (url, reference) = if let Some(name) = text.strip_prefix(GITHUB) {
+        let (url, reference) = if let Some(name) = text.strip_prefix(GITHUB_PREFIX) {
             let (name, reference) = name.split_once(['@', '#']).unwrap_or((name, ""));
             (format!("{GITHUB_URL}{name}.git"), reference)
         } else {
-            let address = text.strip_prefix(GIT)?;
+            let address = text.strip_prefix(GIT_PREFIX)?;
             let (url, reference) = address.split_once('#').unwrap_or((address, ""));
             (url.to_owned(), reference)
         };
@@ -79,23 +79,27 @@ impl Repository {
     }
 
     /// Returns a word of a command. If it names a repository, the user and the password are removed: either may be a token.
-    pub fn without_credentials(word: &str) -> String {
-        if word.starts_with(GIT) { without_credentials(word) } else { word.to_owned() }
+    pub fn without_credentials(argument: &str) -> String {
+        if argument.starts_with(GIT_PREFIX) {
+            without_credentials(argument)
+        } else {
+            argument.to_owned()
+        }
     }
 
     /// Adds the token in a file, for a private repository on GitHub.
-    pub fn with_token(self, file: Option<&Path>) -> Result<Self, Failed> {
-        Ok(Self { token: file.map(Token::in_file).transpose()?, ..self })
+    pub fn with_token(self, file: Option<&Path>) -> Result<Self, CommandError> {
+        Ok(Self { token: file.map(GithubToken::from_file).transpose()?, ..self })
     }
 
     /// Returns this repository with another branch, tag or commit.
     #[must_use]
-    pub fn at(&self, reference: &str) -> Self {
+    pub fn with_reference(&self, reference: &str) -> Self {
         Self { reference: reference.to_owned(), ..self.clone() }
     }
 
     /// Returns the token for a private repository on GitHub.
-    pub fn token(&self) -> Option<&Token> {
+    pub fn token(&self) -> Option<&GithubToken> {
         self.token.as_ref()
     }
 
@@ -111,17 +115,17 @@ impl Repository {
 
     /// Returns whether the address contains a password or a token.
     pub fn has_password(&self) -> bool {
-        self.user().is_some_and(|user| user.contains(':'))
+        self.user_info().is_some_and(|user| user.contains(':'))
     }
 
     /// Returns the part of the address before the host, which can be a token.
-    fn user(&self) -> Option<&str> {
+    fn user_info(&self) -> Option<&str> {
         let host = self.url.split_once("://")?.1.split('/').next()?;
         host.rsplit_once('@').map(|(user, _)| user)
     }
 
     /// Returns the host, as https reaches it, and the path of the repository there.
-    fn place(&self) -> Option<(&str, &str)> {
+    fn host_and_path(&self) -> Option<(&str, &str)> {
         if let Some(rest) = self.url.strip_prefix("https://") {
             return rest.split_once('/');
         }
@@ -137,80 +141,87 @@ impl Repository {
 
     /// Returns the owner and the name of a repository on this host, such as `github.com`.
     pub fn name_on(&self, host: &str) -> Option<&str> {
-        let (_, path) = self.place().filter(|(own, _)| own.eq_ignore_ascii_case(host))?;
+        let (_, path) =
+            self.host_and_path().filter(|(url_host, _)| url_host.eq_ignore_ascii_case(host))?;
         Some(path.trim_matches('/').trim_end_matches(".git"))
     }
 
     /// Returns the latest commit of the branch.
-    pub fn head(&self) -> Result<String, Failed> {
+    pub fn head(&self) -> Result<String, CommandError> {
         let branch = match self.reference.as_str() {
             HEAD => HEAD.to_owned(),
             name => format!("refs/heads/{name}"),
         };
-        let unreadable = |why: &str| Failed::error(format!("git cannot read {self}: {why}"));
-        let question = ["ls-remote", "--exit-code", "origin", &branch];
+        let unreadable =
+            |reason: &str| CommandError::error(format!("git cannot read {self}: {reason}"));
+        let args = ["ls-remote", "--exit-code", "origin", &branch];
         let listed =
-            ask(self.git(Path::new("/"))?, &question).map_err(|failed| match failed.exit {
+            query_remote(self.git(Path::new("/"))?, &args).map_err(|failed| match failed.exit {
                 Exit::Error => unreadable(failed.message.trim_start_matches("git: ")),
                 _ => failed,
             })?;
         let text = String::from_utf8_lossy(&listed.stdout);
         let commit = text.split_whitespace().next().filter(|_| listed.status.success());
-        let why = || unreadable(&self.explain(String::from_utf8_lossy(&listed.stderr).trim()));
-        commit.map(str::to_owned).ok_or_else(why)
+        let reason =
+            || unreadable(&self.explain_failure(String::from_utf8_lossy(&listed.stderr).trim()));
+        commit.map(str::to_owned).ok_or_else(reason)
     }
 
-    /// Returns the cause of a failure, for which git has printed `said`.
-    fn explain(&self, said: &str) -> String {
-        let is_login_refused = REFUSED_LOGIN.iter().any(|words| said.contains(words));
-        match (&self.token, self.user()) {
-            _ if said.is_empty() => "there is no such branch".to_owned(),
-            (Some(token), _) if is_login_refused => token.refusal(),
+    /// Returns the cause of a failure, for which git has printed `stderr`.
+    fn explain_failure(&self, stderr: &str) -> String {
+        let is_login_refused = AUTH_FAILURE_MESSAGES.iter().any(|message| stderr.contains(message));
+        match (&self.token, self.user_info()) {
+            _ if stderr.is_empty() => "there is no such branch".to_owned(),
+            (Some(token), _) if is_login_refused => token.rejection_message(),
             (None, None) if is_login_refused && self.url.starts_with(GITHUB_URL) => {
                 "it is private, or does not exist. For a private repository, add --github-token-file".to_owned()
             }
             // git repeats the address, and `baton doctor` shows this error on every server.
-            (_, Some(user)) => said.replace(&format!("{user}@"), ""),
-            (_, None) => said.to_owned(),
+            (_, Some(user)) => stderr.replace(&format!("{user}@"), ""),
+            (_, None) => stderr.to_owned(),
         }
     }
 
     /// Returns git, which knows this repository as `origin`, and sends the token to it. The address may contain a password, so it is
     /// neither written to the disk, nor an argument.
-    fn git(&self, directory: &Path) -> Result<Command, Failed> {
+    fn git(&self, directory: &Path) -> Result<Command, CommandError> {
         let mut git = self.git_with_token_for(&self.url, directory)?;
-        set_secretly(&mut git, "remote.origin.url", &self.url);
+        set_secret_config(&mut git, "remote.origin.url", &self.url);
         Ok(git)
     }
 
     /// Returns git, which sends the token to all repositories of this host: submodules may be private, too.
-    fn git_for_submodules(&self, directory: &Path) -> Result<Command, Failed> {
-        let host = self.place().map(|(host, _)| format!("https://{host}/"));
+    fn git_for_submodules(&self, directory: &Path) -> Result<Command, CommandError> {
+        let host = self.host_and_path().map(|(host, _)| format!("https://{host}/"));
         self.git_with_token_for(host.as_ref().unwrap_or(&self.url), directory)
     }
 
-    fn git_with_token_for(&self, prefix: &str, directory: &Path) -> Result<Command, Failed> {
+    fn git_with_token_for(&self, prefix: &str, directory: &Path) -> Result<Command, CommandError> {
         let mut git = git(directory);
         if let Some(token) = self.token.as_ref().filter(|_| prefix.starts_with("https://")) {
             let user = format!("x-access-token:{}", token.read()?);
             let header =
                 format!("Authorization: Basic {}", data_encoding::BASE64.encode(user.as_bytes()));
-            set_secretly(&mut git, &format!("http.{prefix}.extraheader"), &header);
+            set_secret_config(&mut git, &format!("http.{prefix}.extraheader"), &header);
         }
         Ok(git)
     }
 
     /// Writes the files of the commit, without its history, into an empty directory. git finds the credentials for a private
     /// repository as usual, for example an ssh key of this user.
-    pub fn check_out(&self, caller: &Caller, directory: &Path) -> Result<Checkout, Failed> {
+    pub fn check_out(
+        &self,
+        context: &ClientContext,
+        directory: &Path,
+    ) -> Result<Checkout, CommandError> {
         let Self { url, reference, .. } = self;
         let run = |directory, arguments: &[&str]| run(self.git(directory)?, arguments);
         let address = without_credentials(url);
         run(directory, &["init", "--quiet"])?;
         // A tag may look like an option.
         let fetch = ["fetch", "--depth=1", "--", "origin", reference];
-        if !succeeds(self.git(directory)?, &fetch)? {
-            return Err(Failed::refused(format!(
+        if !try_run(self.git(directory)?, &fetch)? {
+            return Err(CommandError::refused(format!(
                 "git cannot fetch {reference} from {address}, for the reason above. Name a branch, a tag or the whole id of \
                  a commit. For a private repository: git+ssh://git@HOST/OWNER/REPOSITORY#TAG"
             )));
@@ -227,19 +238,21 @@ impl Repository {
             match command::run(self.git_for_submodules(directory)?, &update) {
                 // The token hides the other credentials of this user, such as those in `.netrc`.
                 Err(failed) if self.token.is_some() && failed.exit == Exit::Refused => {
-                    caller.tell(|| "fetching the submodules again, without the token".to_owned());
+                    context.print_progress(|| {
+                        "fetching the submodules again, without the token".to_owned()
+                    });
                     command::run(git(directory), &update)?;
                 }
                 result => result?,
             }
         }
-        let pointers = Contents::of(directory).pointers(directory);
+        let pointers = DirectoryScan::new(directory).lfs_pointers(directory);
         let missing =
             if lfs.is_empty() { split_by_lfs(directory, pointers.clone()).0 } else { Vec::new() };
         if !missing.is_empty() {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "{address} keeps files in Git LFS ({}), and git-lfs is not installed here: apt install git-lfs",
-                contents::named(&missing)
+                contents::summarize_paths(&missing)
             )));
         }
         // With Git LFS, the repository has left these out on purpose, for example by `lfs.fetchexclude`.
@@ -247,19 +260,19 @@ impl Repository {
         let fetched = std::fs::read_to_string(directory.join(".git/FETCH_HEAD"));
         let is_tag = fetched.is_ok_and(|text| text.contains(&format!("\ttag '{reference}' of ")));
         let origin = origin_of(directory)
-            .ok_or_else(|| Failed::error(format!("git shows no commit of {address}")))?;
+            .ok_or_else(|| CommandError::error(format!("git shows no commit of {address}")))?;
         let version = version_of(is_tag.then_some(reference), &origin)?;
-        remove_history(directory).map_err(Failed::error)?;
+        remove_git_dirs(directory).map_err(CommandError::error)?;
         Ok(Checkout { origin: Origin { repository: Some(address), ..origin }, version, warning })
     }
 }
 
 /// Returns the version of a commit: its tag if it has one, and else the first digits of its id. A tag such as `shop/v1` becomes
 /// `shop-v1`, because a version has only letters, digits, dots, underscores and dashes.
-pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, Failed> {
+pub fn version_of(tag: Option<&str>, origin: &Origin) -> Result<Version, CommandError> {
     let is_other = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
     let tag = tag.and_then(|tag| tag.replace(is_other, "-").parse().ok());
-    tag.map_or_else(|| origin.short_commit().parse(), Ok).map_err(Failed::error)
+    tag.map_or_else(|| origin.short_commit().parse(), Ok).map_err(CommandError::error)
 }
 
 impl fmt::Display for Repository {
@@ -277,7 +290,7 @@ pub(super) fn without_credentials(url: &str) -> String {
 }
 
 /// Removes the data of git, which belongs to no release. Submodules have a file of the same name.
-fn remove_history(directory: &Path) -> std::io::Result<()> {
+fn remove_git_dirs(directory: &Path) -> std::io::Result<()> {
     let mut directories: Vec<PathBuf> = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory)? {
@@ -299,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_name_a_repository_and_what_to_release() {
+    fn address_parses_into_url_and_reference() {
         let parsed = |text| Repository::parse(text).map(|it| (it.url, it.reference));
         let pair = |url: &str, reference: &str| Some((url.to_owned(), reference.to_owned()));
         let shop = "https://github.com/acme/shop.git";
@@ -315,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn every_tag_of_a_commit_gives_another_version() {
+    fn version_is_the_sanitized_tag_or_the_short_commit() {
         let (repository, commit, author) = (None, "0123456789abcdef".to_owned(), String::new());
         let origin = Origin { repository, commit, author, is_modified: false };
         let version = |tag| version_of(tag, &origin).unwrap().to_string();

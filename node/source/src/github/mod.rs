@@ -13,39 +13,39 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::git::Repository;
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use request::Request;
 
 pub use error::GithubError;
-pub use token::Token;
+pub use token::GithubToken;
 
 /// Address of the API for github.com.
-pub const API: &str = "https://api.github.com";
+pub const DEFAULT_API_URL: &str = "https://api.github.com";
 
 /// Media type of the API's answers.
-const JSON: &str = "application/vnd.github+json";
+const JSON_MEDIA_TYPE: &str = "application/vnd.github+json";
 
 /// Media type with which GitHub sends a file instead of its description.
-const FILE: &str = "application/octet-stream";
+const FILE_MEDIA_TYPE: &str = "application/octet-stream";
 
 /// Repository on GitHub, as its API knows it.
 #[derive(Clone)]
-pub struct Github {
+pub struct GithubClient {
     api: String,
     /// Owner and name of the repository.
     name: String,
-    token: Option<Token>,
+    token: Option<GithubToken>,
     /// Time before which GitHub wants no requests, in seconds since 1970. All copies of this client obey it.
     limited_until: Arc<AtomicU64>,
 }
 
-impl Github {
+impl GithubClient {
     /// Returns the client for a repository, with its token. The API must belong to the host of the repository.
-    pub fn of(repository: &Repository, api: &str) -> Result<Self, Failed> {
+    pub fn new(repository: &Repository, api: &str) -> Result<Self, CommandError> {
         let api = api.trim_end_matches('/');
         let host = host_of(api);
         let name = repository.name_on(host).ok_or_else(|| {
-            Failed::refused(format!(
+            CommandError::refused(format!(
                 "{} is not on {host}; for GitHub Enterprise, add --api https://HOST/api/v3, or on GHE.com --api https://api.HOST",
                 repository.address()
             ))
@@ -62,15 +62,15 @@ impl Github {
 
     /// Asks for a description of something in the repository.
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, GithubError> {
-        let answer = self.request(path, JSON).get()?;
-        serde_json::from_str(&answer).map_err(|error| {
+        let response = self.request(path, JSON_MEDIA_TYPE).get()?;
+        serde_json::from_str(&response).map_err(|error| {
             GithubError::Failed(format!("{}: the answer cannot be read: {error}", self.url(path)))
         })
     }
 
     /// Sends a description, and returns the answer.
     pub fn post(&self, path: &str, body: &Value) -> Result<String, GithubError> {
-        self.request(path, JSON).post(body)
+        self.request(path, JSON_MEDIA_TYPE).post(body)
     }
 
     /// Writes a file of the repository to the disk, and calls `progress` with the number of bytes that are there.
@@ -80,7 +80,7 @@ impl Github {
         to: &Path,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), GithubError> {
-        self.request(path, FILE).download(to, progress)
+        self.request(path, FILE_MEDIA_TYPE).download(to, progress)
     }
 
     fn request<'a>(&'a self, path: &str, accept: &'a str) -> Request<'a> {
@@ -101,7 +101,7 @@ impl Github {
 fn host_of(api: &str) -> &str {
     let host = api.split("://").nth(1).and_then(|rest| rest.split('/').next()).unwrap_or(api);
     // Only GitHub's own services have the API on a host of its own.
-    let is_githubs = |it: &&str| *it == "github.com" || it.ends_with(".ghe.com");
+    let is_githubs = |domain: &&str| *domain == "github.com" || domain.ends_with(".ghe.com");
     host.strip_prefix("api.").filter(is_githubs).unwrap_or(host)
 }
 
@@ -111,11 +111,11 @@ mod tests {
 
     #[test]
     fn a_token_goes_only_to_the_host_of_its_repository() {
-        let of = |address, api| Github::of(&Repository::parse(address).unwrap(), api);
+        let of = |address, api| GithubClient::new(&Repository::parse(address).unwrap(), api);
         let enterprise = "https://git.example.org/api/v3/";
         let url = |address, api| of(address, api).map(|it| it.url("releases"));
         assert_eq!(
-            url("github:acme/shop@v1", API).unwrap(),
+            url("github:acme/shop@v1", DEFAULT_API_URL).unwrap(),
             "https://api.github.com/repos/acme/shop/releases"
         );
         assert_eq!(
@@ -123,16 +123,16 @@ mod tests {
             "https://git.example.org/api/v3/repos/acme/shop/releases"
         );
         assert!(url("github:acme/shop", enterprise).is_err());
-        assert!(url("git+https://git.example.org/acme/shop.git", API).is_err());
-        assert!(url("git+ssh://git@git.example.org/acme/shop.git", API).is_err());
-        assert!(url("git+https://github.com.example.org/acme/shop.git", API).is_err());
+        assert!(url("git+https://git.example.org/acme/shop.git", DEFAULT_API_URL).is_err());
+        assert!(url("git+ssh://git@git.example.org/acme/shop.git", DEFAULT_API_URL).is_err());
+        assert!(url("git+https://github.com.example.org/acme/shop.git", DEFAULT_API_URL).is_err());
         for address in [
             "git+ssh://git@github.com/acme/shop",
             "git+git@github.com:acme/shop.git",
             "git+ssh://git@ssh.github.com:443/acme/shop.git",
         ] {
             assert_eq!(
-                url(address, API).unwrap(),
+                url(address, DEFAULT_API_URL).unwrap(),
                 "https://api.github.com/repos/acme/shop/releases"
             );
         }

@@ -6,8 +6,8 @@ use baton_release::origin::Origin;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::{Github, GithubError};
-use baton_api::exit::Failed;
+use super::{GithubClient, GithubError};
+use baton_api::exit::CommandError;
 
 /// Characters of a tag that have another meaning in an address.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
@@ -17,7 +17,7 @@ const UPLOADED: &str = "uploaded";
 
 /// Release of a repository on GitHub.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Release {
+pub struct GithubRelease {
     /// Tag from which the release was made.
     #[serde(rename = "tag_name")]
     pub tag: String,
@@ -40,11 +40,11 @@ pub struct Asset {
 #[derive(Deserialize)]
 struct Commit {
     sha: String,
-    commit: Details,
+    commit: CommitDetails,
 }
 
 #[derive(Deserialize)]
-struct Details {
+struct CommitDetails {
     author: Author,
 }
 
@@ -53,36 +53,38 @@ struct Author {
     name: String,
 }
 
-impl Github {
+impl GithubClient {
     /// Returns the release of a tag. Without a tag, returns the latest release that is neither a draft nor a pre-release.
-    pub fn release(&self, tag: Option<&str>) -> Result<Release, Failed> {
+    pub fn release(&self, tag: Option<&str>) -> Result<GithubRelease, CommandError> {
         let found = match tag {
             Some(tag) => self.get(&format!("releases/tags/{}", escaped(tag))),
             None => self.get("releases/latest"),
         };
         found.map_err(|error| match error {
-            GithubError::NotFound => self.missing(tag),
+            GithubError::NotFound => self.missing_release_error(tag),
             error => error.into(),
         })
     }
 
     /// Describes which releases there are instead of the missing one.
-    fn missing(&self, tag: Option<&str>) -> Failed {
+    fn missing_release_error(&self, tag: Option<&str>) -> CommandError {
         let name = &self.name;
-        let wanted = match tag {
+        let requested = match tag {
             Some(tag) => format!("release {tag}"),
             None => "release that is neither a draft nor a pre-release".to_owned(),
         };
-        match self.get::<Vec<Release>>("releases?per_page=10") {
-            Ok(releases) if releases.is_empty() => Failed::refused(format!(
+        match self.get::<Vec<GithubRelease>>("releases?per_page=10") {
+            Ok(releases) if releases.is_empty() => CommandError::refused(format!(
                 "{name} has no releases on GitHub; publish one for a tag, or deploy the files of the tag without --asset"
             )),
             Ok(releases) => {
                 let tags: Vec<_> = releases.iter().map(|release| release.tag.as_str()).collect();
                 let tags = tags.join(", ");
-                Failed::refused(format!("{name} has no {wanted} on GitHub; the latest are {tags}"))
+                CommandError::refused(format!(
+                    "{name} has no {requested} on GitHub; the latest are {tags}"
+                ))
             }
-            Err(GithubError::NotFound) => Failed::refused(format!(
+            Err(GithubError::NotFound) => CommandError::refused(format!(
                 "GitHub shows no repository {name}; if it is private, add --github-token-file with a token that may read it"
             )),
             Err(error) => error.into(),
@@ -113,17 +115,17 @@ fn escaped(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-impl Release {
+impl GithubRelease {
     /// Returns whether an asset with this name is there and complete.
-    pub fn has(&self, pattern: &str) -> bool {
+    pub fn has_asset(&self, pattern: &str) -> bool {
         self.matching(pattern).next().is_some()
     }
 
     /// Returns the only asset with this name. In the name, `*` stands for any characters.
-    pub fn asset(&self, pattern: &str) -> Result<&Asset, Failed> {
+    pub fn asset(&self, pattern: &str) -> Result<&Asset, CommandError> {
         let found: Vec<_> = self.matching(pattern).collect();
         let tag = &self.tag;
-        let why = match found.as_slice() {
+        let reason = match found.as_slice() {
             [asset] => return Ok(asset),
             [] => match names(self.matching("*")) {
                 others if others.is_empty() => {
@@ -136,12 +138,14 @@ impl Release {
                 format!("{pattern} means several assets of release {tag}: {several}")
             }
         };
-        Err(Failed::refused(why))
+        Err(CommandError::refused(reason))
     }
 
     /// Returns the complete assets with this name.
     fn matching(&self, pattern: &str) -> impl Iterator<Item = &Asset> {
-        self.assets.iter().filter(move |it| it.state == UPLOADED && matches(pattern, &it.name))
+        self.assets
+            .iter()
+            .filter(move |asset| asset.state == UPLOADED && matches(pattern, &asset.name))
     }
 }
 
@@ -160,7 +164,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn release(names: &[(&str, &str)]) -> Release {
+    fn release(names: &[(&str, &str)]) -> GithubRelease {
         let asset = |(name, state): &(&str, &str)| Asset {
             id: 1,
             name: (*name).to_owned(),
@@ -168,7 +172,7 @@ mod tests {
             state: (*state).to_owned(),
             digest: None,
         };
-        Release { tag: "v42".to_owned(), assets: names.iter().map(asset).collect() }
+        GithubRelease { tag: "v42".to_owned(), assets: names.iter().map(asset).collect() }
     }
 
     #[test]
@@ -183,11 +187,11 @@ mod tests {
         let message = |pattern| release.asset(pattern).unwrap_err().message;
         assert!(message("shop-*").contains("several assets"), "{}", message("shop-*"));
         assert!(message("late.zip").ends_with("only shop-42.tar.gz, shop-42.tar.gz.sha256"));
-        assert!(!release.has("late.zip"), "an asset that is still uploaded");
+        assert!(!release.has_asset("late.zip"), "an asset that is still uploaded");
     }
 
     #[test]
-    fn tags_cannot_change_the_address() {
+    fn tags_are_percent_encoded_in_urls() {
         assert_eq!(escaped("v1.0-rc_2"), "v1.0-rc_2");
         assert_eq!(escaped("tags/a#b?c"), "tags%2Fa%23b%3Fc");
     }

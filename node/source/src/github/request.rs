@@ -9,10 +9,10 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE, LOCATION};
 use reqwest::{Response, StatusCode, Url};
 use serde_json::Value;
 
-use super::{GithubError, Token};
-use baton_api::http_client::{self, reason};
-use baton_api::wall_clock::since_1970;
-use baton_files::access::Access;
+use super::{GithubError, GithubToken};
+use baton_api::http_client::{self, describe_error};
+use baton_api::wall_clock::unix_time;
+use baton_files::access::FileAccess;
 
 /// Number of repetitions of a request for which somebody waits.
 const RETRIES: u32 = 1;
@@ -21,13 +21,13 @@ const RETRIES: u32 = 1;
 const REPORT_RETRIES: u32 = 6;
 
 /// Time after the first attempt from which no further one begins.
-const REPEATED_WITHIN: Duration = Duration::from_secs(100);
+const RETRY_WINDOW: Duration = Duration::from_secs(100);
 
 /// Time for a request and its answer. Downloads may take longer.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// Time after which a download without progress is given up.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Redirects that are followed. The token goes only to the host of the first address.
 const REDIRECTS_MAX: usize = 10;
@@ -35,7 +35,7 @@ const REDIRECTS_MAX: usize = 10;
 /// Request to GitHub.
 pub(super) struct Request<'a> {
     pub(super) url: String,
-    pub(super) token: Option<&'a Token>,
+    pub(super) token: Option<&'a GithubToken>,
     pub(super) accept: &'a str,
     /// Time before which GitHub wants no requests, in seconds since 1970. It may ban a client that goes on.
     pub(super) limited_until: &'a AtomicU64,
@@ -44,12 +44,12 @@ pub(super) struct Request<'a> {
 impl Request<'_> {
     /// Returns the answer.
     pub(super) fn get(&self) -> Result<String, GithubError> {
-        repeat(RETRIES, async || self.text(None).await)
+        with_retries(RETRIES, async || self.text(None).await)
     }
 
     /// Sends data, and returns the answer.
     pub(super) fn post(&self, body: &Value) -> Result<String, GithubError> {
-        repeat(REPORT_RETRIES, async || self.text(Some(body)).await)
+        with_retries(REPORT_RETRIES, async || self.text(Some(body)).await)
     }
 
     /// Writes the answer to a file, and calls `progress` with the size of the file.
@@ -58,12 +58,13 @@ impl Request<'_> {
         to: &Path,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), GithubError> {
-        let not_written = |error: std::io::Error| GithubError::NotWritten(error.to_string());
-        repeat(RETRIES, async || {
-            let mut answer = self.send(None).await?;
-            let (mut file, mut size) = (Access::Private.file(to).map_err(not_written)?, 0);
+        let not_written = |error: std::io::Error| GithubError::WriteFailed(error.to_string());
+        with_retries(RETRIES, async || {
+            let mut response = self.send(None).await?;
+            let (mut file, mut size) =
+                (FileAccess::Private.create_file(to).map_err(not_written)?, 0);
             while let Some(piece) =
-                answer.chunk().await.map_err(|it| GithubError::Failed(reason(it)))?
+                response.chunk().await.map_err(|it| GithubError::Failed(describe_error(it)))?
             {
                 file.write_all(&piece).map_err(not_written)?;
                 size += piece.len() as u64;
@@ -74,22 +75,23 @@ impl Request<'_> {
     }
 
     async fn text(&self, body: Option<&Value>) -> Result<String, GithubError> {
-        let text =
-            async { http_client::text(self.send(body).await?).await.map_err(GithubError::Failed) };
-        let late = || GithubError::Failed(format!("nothing within {ANSWERED_WITHIN:?}"));
-        tokio::time::timeout(ANSWERED_WITHIN, text).await.map_err(|_| late())?
+        let text = async {
+            http_client::read_text(self.send(body).await?).await.map_err(GithubError::Failed)
+        };
+        let timed_out = || GithubError::Failed(format!("nothing within {REQUEST_TIMEOUT:?}"));
+        tokio::time::timeout(REQUEST_TIMEOUT, text).await.map_err(|_| timed_out())?
     }
 
     async fn send(&self, body: Option<&Value>) -> Result<Response, GithubError> {
         let until = self.limited_until.load(Ordering::Relaxed);
-        if since_1970().as_secs() < until {
+        if unix_time().as_secs() < until {
             return Err(GithubError::RateLimited(until));
         }
-        let token = self.token.map(Token::read).transpose();
-        let token = token.map_err(|failed| GithubError::WrongToken(failed.message))?;
-        let failed = |error| GithubError::Failed(reason(error));
+        let token = self.token.map(GithubToken::read).transpose();
+        let token = token.map_err(|failed| GithubError::InvalidToken(failed.message))?;
+        let failed = |error| GithubError::Failed(describe_error(error));
         let client = http_client::builder().map_err(GithubError::Failed)?;
-        let client = client.read_timeout(STALLED_AFTER).build().map_err(failed)?;
+        let client = client.read_timeout(STALL_TIMEOUT).build().map_err(failed)?;
         let first =
             Url::parse(&self.url).map_err(|error| GithubError::Failed(error.to_string()))?;
         let mut url = first.clone();
@@ -105,32 +107,33 @@ impl Request<'_> {
             if let Some(token) = token.as_ref().filter(|_| url.origin() == first.origin()) {
                 request = request.bearer_auth(token);
             }
-            let answer = request.header(ACCEPT, self.accept).send().await.map_err(failed)?;
+            let response = request.header(ACCEPT, self.accept).send().await.map_err(failed)?;
             let next =
-                answer.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
+                response.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
             // GitHub redirects each request for a repository that was renamed, and wants the same request again. A POST that became
             // a GET would succeed, and report nothing.
             let is_repeatable = |next: &Url| {
                 body.is_none()
-                    || (next.origin() == first.origin() && answer.status() != StatusCode::SEE_OTHER)
+                    || (next.origin() == first.origin()
+                        && response.status() != StatusCode::SEE_OTHER)
             };
-            match (answer.status(), next.filter(is_repeatable)) {
-                (status, _) if status.is_success() => return Ok(answer),
+            match (response.status(), next.filter(is_repeatable)) {
+                (status, _) if status.is_success() => return Ok(response),
                 (status, Some(next)) if status.is_redirection() => url = next,
-                _ => return Err(self.failure(answer).await),
+                _ => return Err(self.error_from_response(response).await),
             }
         }
         Err(GithubError::Failed(format!("more than {REDIRECTS_MAX} redirects")))
     }
 
     /// Returns the reason that an answer gives, and remembers a rate limit.
-    async fn failure(&self, answer: Response) -> GithubError {
-        let (status, headers) = (answer.status(), answer.headers().clone());
+    async fn error_from_response(&self, response: Response) -> GithubError {
+        let (status, headers) = (response.status(), response.headers().clone());
         if let Some(token) = self.token.filter(|_| status == StatusCode::UNAUTHORIZED) {
-            return GithubError::WrongToken(token.refusal());
+            return GithubError::InvalidToken(token.rejection_message());
         }
-        let body = http_client::text(answer).await.unwrap_or_default();
-        let error = GithubError::of(status.as_u16(), &headers, &body);
+        let body = http_client::read_text(response).await.unwrap_or_default();
+        let error = GithubError::from_response(status.as_u16(), &headers, &body);
         if let GithubError::RateLimited(until) = error {
             self.limited_until.store(until, Ordering::Relaxed);
         }
@@ -140,21 +143,21 @@ impl Request<'_> {
 
 /// Makes an attempt, and repeats it after a failure that may pass. This has a thread of its own, because the caller's may belong to a
 /// runtime.
-fn repeat<T: Send>(
+fn with_retries<T: Send>(
     retries: u32,
     mut attempt: impl AsyncFnMut() -> Result<T, GithubError> + Send,
 ) -> Result<T, GithubError> {
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| GithubError::Failed(error.to_string()))?;
-        let begun = Instant::now();
+        let started = Instant::now();
         for retry in 0..retries {
             let error = match runtime.block_on(attempt()) {
                 Err(error) => error,
                 done => return done,
             };
-            match error.passes_after().map(|pause| pause.max(Duration::from_secs(1 << retry))) {
-                Some(pause) if pause < REPEATED_WITHIN.saturating_sub(begun.elapsed()) => {
+            match error.retry_delay().map(|pause| pause.max(Duration::from_secs(1 << retry))) {
+                Some(pause) if pause < RETRY_WINDOW.saturating_sub(started.elapsed()) => {
                     std::thread::sleep(pause)
                 }
                 _ => return Err(error),

@@ -2,22 +2,23 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 
 /// File with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token(PathBuf);
+pub struct GithubToken(PathBuf);
 
-impl Token {
+impl GithubToken {
     /// Checks that a file holds a token.
-    pub fn in_file(path: &Path) -> Result<Self, Failed> {
+    pub fn from_file(path: &Path) -> Result<Self, CommandError> {
         let token = Self(path.to_owned());
         token.read().map(|_| token)
     }
 
     /// Returns the token that the file holds now.
-    pub fn read(&self) -> Result<String, Failed> {
-        let refused = |why: &str| Failed::refused(format!("{}: {why}", self.0.display()));
+    pub fn read(&self) -> Result<String, CommandError> {
+        let refused =
+            |reason: &str| CommandError::refused(format!("{}: {reason}", self.0.display()));
         let text = std::fs::File::open(&self.0)
             .and_then(baton_files::file::read_secret)
             .map_err(|error| refused(&error.to_string()))?;
@@ -28,7 +29,7 @@ impl Token {
     }
 
     /// Says that GitHub refuses the token, and what to do.
-    pub fn refusal(&self) -> String {
+    pub fn rejection_message(&self) -> String {
         format!(
             "GitHub does not know the token, or it has expired; write a new one to {}",
             self.0.display()
@@ -41,12 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_shows_no_part_of_a_file_that_holds_no_token() {
+    fn error_does_not_leak_the_content_of_an_invalid_token_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "-----BEGIN KEY-----\nsecret\n").unwrap();
-        let message = Token::in_file(file.path()).unwrap_err().message;
+        let message = GithubToken::from_file(file.path()).unwrap_err().message;
         assert!(message.ends_with("must hold only a token") && !message.contains("secret"));
         std::fs::write(file.path(), "ghp_token\n").unwrap();
-        assert_eq!(Token::in_file(file.path()).unwrap().read().unwrap(), "ghp_token");
+        assert_eq!(GithubToken::from_file(file.path()).unwrap().read().unwrap(), "ghp_token");
     }
 }

@@ -3,8 +3,8 @@
 //! The rules are not translated. Each file of the project is put to them as a request, and so are made-up names in each directory,
 //! which stand for the files that the application writes later.
 
+mod evaluation;
 mod parser;
-mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
-use baton_files::saved;
+use baton_files::text_file;
 use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, blocks, check_closed};
 
-pub use parser::Line;
+use evaluation::{ApacheSite, Rule};
+pub use parser::HtaccessLine;
 use parser::{Action, Htaccess, Rewrite};
-use requests::{Rule, Site};
 
 /// Bytes of a `.htaccess` that are read, and the number of such files.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -31,27 +31,27 @@ const EXTENSIONS: [&str; 6] = ["dat", "jpg", "png", "pdf", "css", "js"];
 
 /// Effect of a project's `.htaccess` files, as far as `closed` can have it.
 #[derive(Debug, Default)]
-pub struct Review {
+pub struct HtaccessReview {
     /// Entries for `closed`.
     pub closed: Vec<String>,
     /// Rules that these entries do not replace.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<UncoveredRule>,
 }
 
 /// Rule that nginx will not follow.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Gap {
+pub struct UncoveredRule {
     /// Reason why `closed` does not replace the rule.
-    pub reason: Reason,
+    pub reason: UncoveredReason,
     /// Path of the `.htaccess`.
     pub file: PathBuf,
     /// Line with the rule.
-    pub line: Line,
+    pub line: HtaccessLine,
 }
 
 /// Reason why `closed` does not replace a rule, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum UncoveredReason {
     /// The rule closes the whole site.
     WholeSite,
     /// The rule serves a subdirectory in place of the root.
@@ -61,7 +61,7 @@ pub enum Reason {
     /// The rule depends on the client or the request.
     Conditional,
     /// The rule also covers files that the project does not have yet.
-    LaterFiles,
+    FutureFiles,
     /// The rule lets some clients in, and `closed` lets in none.
     Restriction,
     /// The rule lets a script answer for files, and `closed` refuses these requests.
@@ -71,25 +71,26 @@ pub enum Reason {
 }
 
 /// Reviews the `.htaccess` files among `files`. All paths begin at `directory`, whose subdirectory `root` is served. Blocks.
-pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> Review {
-    let (mut site, mut gaps) = (Site { files: BTreeMap::new(), root: Path::new(root) }, Vec::new());
+pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> HtaccessReview {
+    let (mut site, mut gaps) =
+        (ApacheSite { files: BTreeMap::new(), root: Path::new(root) }, Vec::new());
     for (index, file) in files.iter().filter(|file| file.ends_with(".htaccess")).enumerate() {
-        match (index < FILES_MAX).then(|| saved::read(&directory.join(file), FILE_BYTES_MAX)) {
+        match (index < FILES_MAX).then(|| text_file::read(&directory.join(file), FILE_BYTES_MAX)) {
             Some(Ok(text)) => {
                 _ = site.files.insert(file.parent().unwrap_or(file), Htaccess::parse(&text))
             }
-            _ => gaps.push(Gap {
-                reason: Reason::Unreadable,
+            _ => gaps.push(UncoveredRule {
+                reason: UncoveredReason::Unreadable,
                 file: file.clone(),
-                line: Line::default(),
+                line: HtaccessLine::default(),
             }),
         }
     }
     if site.files.is_empty() {
-        return Review { closed: Vec::new(), gaps };
+        return HtaccessReview { closed: Vec::new(), gaps };
     }
     let mut coverage = Coverage::default();
-    let closed = coverage.close(&site, files);
+    let closed = coverage.closed_entries(&site, files);
     let is_served = |directory: &Path| {
         directory.starts_with(root)
             && !closed.iter().any(|entry| {
@@ -99,15 +100,16 @@ pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> Review {
     for (directory, file) in site.files.iter().filter(|(directory, _)| is_served(directory)) {
         let is_closed = closed.iter().any(|entry| blocks(entry, &directory.to_string_lossy()));
         let found = coverage.gaps(&site, directory, file).into_iter();
-        let found = found.filter(|(reason, _)| !is_closed || *reason == Reason::Restriction);
-        gaps.extend(found.map(|(reason, line)| Gap {
+        let found =
+            found.filter(|(reason, _)| !is_closed || *reason == UncoveredReason::Restriction);
+        gaps.extend(found.map(|(reason, line)| UncoveredRule {
             reason,
             file: directory.join(".htaccess"),
             line: line.clone(),
         }));
     }
     gaps.sort();
-    Review { closed, gaps }
+    HtaccessReview { closed, gaps }
 }
 
 /// Extent to which the entries of `closed` replace each rule.
@@ -116,13 +118,13 @@ struct Coverage<'a> {
     /// Rules from which an entry comes.
     used: BTreeSet<Rule<'a>>,
     /// Rules that refuse a path which no entry covers.
-    incomplete: BTreeMap<Rule<'a>, Reason>,
+    incomplete: BTreeMap<Rule<'a>, UncoveredReason>,
 }
 
 impl<'a> Coverage<'a> {
     /// Returns the entries for `closed`: a directory or an extension as a whole if nothing in it is open, and otherwise single files.
-    fn close(&mut self, site: &'a Site<'_>, files: &[PathBuf]) -> Vec<String> {
-        let words = words(site);
+    fn closed_entries(&mut self, site: &'a ApacheSite<'_>, files: &[PathBuf]) -> Vec<String> {
+        let words = pattern_words(site);
         let mut directories = files
             .iter()
             .flat_map(|file| file.ancestors().skip(1))
@@ -130,14 +132,14 @@ impl<'a> Coverage<'a> {
             .collect_set();
         directories.retain(|directory| !is_hidden(directory));
         let visible = files.iter().filter(|file| !is_hidden(file));
-        let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.refusal(file))));
+        let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.blocking_rule(file))));
         let hiding = requests.iter().filter_map(|(_, rule)| *rule).collect_set();
         // `closed` holds in any letter case.
         let known = directories
             .iter()
             .map(|directory| directory.as_os_str().to_ascii_lowercase())
             .collect_set();
-        let missing = later_directories(site, &words, &hiding).into_iter();
+        let missing = blocked_directories(site, &words, &hiding).into_iter();
         for directory in
             missing.filter(|directory| !known.contains(&directory.as_os_str().to_ascii_lowercase()))
         {
@@ -145,30 +147,31 @@ impl<'a> Coverage<'a> {
         }
         let made_up = |directory: &Path, extension: &str| {
             let path = directory.join(format!("a1.{extension}"));
-            let rule = site.refusal(&path);
+            let rule = site.blocking_rule(&path);
             (path, rule)
         };
-        let mut later = Vec::new();
+        let mut future_requests = Vec::new();
         for directory in &directories {
-            let mut own = Vec::from_iter(EXTENSIONS.map(|extension| made_up(directory, extension)));
-            if own.iter().all(|(_, rule)| rule.is_some()) {
-                own.extend(
+            let mut samples =
+                Vec::from_iter(EXTENSIONS.map(|extension| made_up(directory, extension)));
+            if samples.iter().all(|(_, rule)| rule.is_some()) {
+                samples.extend(
                     words
                         .iter()
                         .map(|word| made_up(directory, word))
                         .find(|(_, rule)| rule.is_none()),
                 );
             }
-            later.extend(own);
+            future_requests.extend(samples);
         }
-        let open = requests.iter().chain(&later).filter(|(_, rule)| rule.is_none());
+        let open = requests.iter().chain(&future_requests).filter(|(_, rule)| rule.is_none());
         let mut open = open.flat_map(|(path, _)| path.ancestors().skip(1)).collect_set();
         let is_root_closed = !open.contains(site.root);
         open.extend(site.root.ancestors());
         let mut closed = BTreeSet::new();
         for word in words.iter().filter(|_| !is_root_closed) {
             let mut existing = requests.iter().filter(|(path, _)| {
-                path.extension().is_some_and(|own| own.eq_ignore_ascii_case(word))
+                path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(word))
             });
             let mut served =
                 directories.iter().filter(|directory| directory.starts_with(site.root));
@@ -185,11 +188,11 @@ impl<'a> Coverage<'a> {
         let all = requests
             .iter()
             .map(|request| (request, true))
-            .chain(later.iter().map(|request| (request, false)));
+            .chain(future_requests.iter().map(|request| (request, false)));
         for ((path, rule), exists) in all {
             let Some(rule) = *rule else { continue };
             if is_root_closed && rule.0 == site.root {
-                self.incomplete.insert(rule, Reason::WholeSite);
+                self.incomplete.insert(rule, UncoveredReason::WholeSite);
                 continue;
             }
             let whole =
@@ -207,7 +210,7 @@ impl<'a> Coverage<'a> {
                     .is_some_and(|directory| made_up(directory, &extension).1 == Some(rule))
             };
             if entry.is_none() || (whole.is_none() && covers_others()) {
-                self.incomplete.entry(rule).or_insert(Reason::LaterFiles);
+                self.incomplete.entry(rule).or_insert(UncoveredReason::FutureFiles);
             }
             self.used.insert(rule);
             closed.extend(entry);
@@ -220,11 +223,11 @@ impl<'a> Coverage<'a> {
     /// Returns the rules of one file that the entries do not replace.
     fn gaps(
         &self,
-        site: &Site<'_>,
+        site: &ApacheSite<'_>,
         directory: &'a Path,
         file: &'a Htaccess,
-    ) -> Vec<(Reason, &'a Line)> {
-        let of_denial = |line: &'a Line, is_readable: bool| match self
+    ) -> Vec<(UncoveredReason, &'a HtaccessLine)> {
+        let denial_reason = |line: &'a HtaccessLine, is_readable: bool| match self
             .incomplete
             .get(&(directory, line))
         {
@@ -232,24 +235,24 @@ impl<'a> Coverage<'a> {
             None if self.used.contains(&(directory, line)) || is_for_hidden_names(&line.text) => {
                 None
             }
-            None if is_readable => Some(Reason::LaterFiles),
-            None => Some(Reason::Unreadable),
+            None if is_readable => Some(UncoveredReason::FutureFiles),
+            None => Some(UncoveredReason::Unreadable),
         };
-        let of_rewrite = |rule: &'a Rewrite| match &rule.action {
+        let rewrite_reason = |rule: &'a Rewrite| match &rule.action {
             Action::Continue | Action::Stop => None,
             _ if is_for_hidden_names(&rule.line.text) => None,
             // baton's site has this front controller.
             Action::Replace(target)
-                if (rule.spares_files()
+                if (rule.skips_existing_files()
                     || rule.pattern.matches("a1") == Some(true) && rule.conditions.is_empty())
                     && !self.used.contains(&(directory, &rule.line))
                     && site.resolve(directory, target) == site.root.join("index.php") =>
             {
                 None
             }
-            _ if rule.spares_files() => Some(Reason::NoProtection),
+            _ if rule.skips_existing_files() => Some(UncoveredReason::NoProtection),
             Action::Refuse | Action::Replace(_) if !rule.is_decidable() => {
-                Some(Reason::Conditional)
+                Some(UncoveredReason::Conditional)
             }
             Action::Replace(_)
                 if rule.pattern.regex.is_some()
@@ -259,7 +262,7 @@ impl<'a> Coverage<'a> {
                     self.incomplete
                         .get(&(directory, &rule.line))
                         .copied()
-                        .unwrap_or(Reason::NoProtection),
+                        .unwrap_or(UncoveredReason::NoProtection),
                 )
             }
             Action::Replace(target)
@@ -267,10 +270,10 @@ impl<'a> Coverage<'a> {
                     && site.resolve(directory, target) != site.root.join("index.php")
                     && rule.pattern.regex.is_some() =>
             {
-                Some(Reason::Script)
+                Some(UncoveredReason::Script)
             }
             Action::Refuse | Action::Replace(_) => {
-                of_denial(&rule.line, rule.pattern.regex.is_some())
+                denial_reason(&rule.line, rule.pattern.regex.is_some())
             }
             Action::Move(start)
                 if start.ends_with('/')
@@ -278,38 +281,44 @@ impl<'a> Coverage<'a> {
                     && rule.pattern.matches("a1") == Some(true)
                     && site.resolve(directory, start) != site.root =>
             {
-                Some(Reason::OtherRoot)
+                Some(UncoveredReason::OtherRoot)
             }
-            Action::Move(_) => Some(Reason::NoProtection),
+            Action::Move(_) => Some(UncoveredReason::NoProtection),
         };
         let mut found = Vec::new();
         let sections = file.sections.iter().map(|section| (&section.access, Some(section)));
         for (access, section) in sections.chain([(&file.access, None)]) {
-            let Some(Err(denial)) = access.verdict() else { continue };
+            let Some(Err(denial)) = access.decision() else { continue };
             let (line, is_readable) = section
                 .map_or((denial, true), |section| (&section.line, section.pattern.is_some()));
-            let restriction = access.restriction.as_ref().map(|line| (Reason::Restriction, line));
-            found.extend(of_denial(line, is_readable).map(|reason| (reason, line)).or(restriction));
+            let restriction =
+                access.restriction.as_ref().map(|line| (UncoveredReason::Restriction, line));
+            found.extend(
+                denial_reason(line, is_readable).map(|reason| (reason, line)).or(restriction),
+            );
         }
         found.extend(
-            file.refusals
-                .iter()
-                .filter_map(|(line, pattern)| Some((of_denial(line, pattern.is_some())?, line))),
+            file.error_redirects.iter().filter_map(|(line, pattern)| {
+                Some((denial_reason(line, pattern.is_some())?, line))
+            }),
         );
         found.extend(
-            file.rewrites.iter().flatten().filter_map(|rule| Some((of_rewrite(rule)?, &rule.line))),
+            file.rewrites
+                .iter()
+                .flatten()
+                .filter_map(|rule| Some((rewrite_reason(rule)?, &rule.line))),
         );
-        found.extend(file.conditional.iter().map(|line| (Reason::Conditional, line)));
-        found.extend(file.others.iter().map(|line| (Reason::NoProtection, line)));
+        found.extend(file.conditional.iter().map(|line| (UncoveredReason::Conditional, line)));
+        found.extend(file.others.iter().map(|line| (UncoveredReason::NoProtection, line)));
         found
     }
 }
 
 /// Returns the words in the patterns of all rules. `ya?ml` gives `yaml` and `yml`.
-fn words(site: &Site<'_>) -> BTreeSet<String> {
-    let of_file = |file: &Htaccess| {
+fn pattern_words(site: &ApacheSite<'_>) -> BTreeSet<String> {
+    let patterns_of = |file: &Htaccess| {
         let sections = file.sections.iter().filter_map(|section| section.pattern.as_ref());
-        let refusals = file.refusals.iter().filter_map(|(_, pattern)| pattern.as_ref());
+        let refusals = file.error_redirects.iter().filter_map(|(_, pattern)| pattern.as_ref());
         let rewrites =
             file.rewrites.iter().flatten().filter_map(|rule| rule.pattern.regex.as_ref());
         Vec::from_iter(
@@ -317,18 +326,19 @@ fn words(site: &Site<'_>) -> BTreeSet<String> {
         )
     };
     let mut words = BTreeSet::new();
-    for pattern in site.files.values().flat_map(of_file) {
+    for pattern in site.files.values().flat_map(patterns_of) {
         let mut short = String::new();
-        pattern.chars().for_each(|sign| {
-            if sign == '?' && short.ends_with(char::is_alphanumeric) {
+        pattern.chars().for_each(|character| {
+            if character == '?' && short.ends_with(char::is_alphanumeric) {
                 _ = short.pop()
             } else {
-                short.push(sign)
+                short.push(character)
             }
         });
         for text in [pattern.replace('?', ""), short] {
-            let parts =
-                text.split(|sign: char| !sign.is_ascii_alphanumeric() && !"_-".contains(sign));
+            let parts = text.split(|character: char| {
+                !character.is_ascii_alphanumeric() && !"_-".contains(character)
+            });
             words.extend(parts.filter(|word| word.len() > 1).map(str::to_owned));
         }
     }
@@ -337,18 +347,19 @@ fn words(site: &Site<'_>) -> BTreeSet<String> {
 
 /// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route, unless
 /// its rule is `hiding` other files.
-fn later_directories(
-    site: &Site<'_>,
+fn blocked_directories(
+    site: &ApacheSite<'_>,
     words: &BTreeSet<String>,
     hiding: &BTreeSet<Rule<'_>>,
 ) -> Vec<PathBuf> {
-    let rewrites = |own: &Path| {
-        site.files.get(own).into_iter().flat_map(|file| file.rewrites.iter().flatten())
+    let rewrites = |rule_dir: &Path| {
+        site.files.get(rule_dir).into_iter().flat_map(|file| file.rewrites.iter().flatten())
     };
     let is_refused = |directory: &Path| {
-        site.refusal(&directory.join("a1.dat")).is_some_and(|(own, line)| {
-            hiding.contains(&(own, line))
-                || !rewrites(own).any(|rule| rule.line == *line && rule.action != Action::Refuse)
+        site.blocking_rule(&directory.join("a1.dat")).is_some_and(|(rule_dir, line)| {
+            hiding.contains(&(rule_dir, line))
+                || !rewrites(rule_dir)
+                    .any(|rule| rule.line == *line && rule.action != Action::Refuse)
         })
     };
     // `^content/(pages|tmp)/` names directories below `content`.
@@ -357,16 +368,18 @@ fn later_directories(
             .pattern
             .text
             .strip_prefix('^')?
-            .split(|sign: char| !sign.is_ascii_alphanumeric() && !"_-/".contains(sign))
+            .split(|character: char| {
+                !character.is_ascii_alphanumeric() && !"_-/".contains(character)
+            })
             .next()?;
         Some(start.rsplit_once('/')?.0.trim_start_matches('/').to_owned())
     };
-    let starts = |own: &&Path| {
+    let starts = |rule_dir: &&Path| {
         Vec::from_iter(
-            rewrites(own)
+            rewrites(rule_dir)
                 .filter_map(fixed_start)
                 .chain([String::new()])
-                .map(|start| own.join(start)),
+                .map(|start| rule_dir.join(start)),
         )
     };
     let mut parents = site.files.keys().flat_map(starts).collect_set();

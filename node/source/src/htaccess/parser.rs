@@ -3,7 +3,7 @@
 use regex_lite::{Regex, RegexBuilder};
 
 /// Directives that need no counterpart in baton's site.
-const HARMLESS: [&str; 12] = [
+const IGNORED_DIRECTIVES: [&str; 12] = [
     "adddefaultcharset",
     "addoutputfilterbytype",
     "addtype",
@@ -20,7 +20,7 @@ const HARMLESS: [&str; 12] = [
 
 /// Line of a `.htaccess`, for messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct HtaccessLine {
     /// Number of the line, from 1.
     pub number: usize,
     /// Text of the line.
@@ -31,41 +31,41 @@ pub struct Line {
 #[derive(Default)]
 pub(super) struct Htaccess {
     /// Access to the whole directory.
-    pub access: Access,
+    pub access: AccessRules,
     /// `<Files>` and `<FilesMatch>` sections.
     pub sections: Vec<Section>,
     /// `RewriteRule`s in their order. A file with `RewriteEngine` replaces the rules of the directories above it.
     pub rewrites: Option<Vec<Rewrite>>,
     /// `Redirect` and `RedirectMatch` with an error status. Their patterns are for the path of the URL.
-    pub refusals: Vec<(Line, Option<Regex>)>,
+    pub error_redirects: Vec<(HtaccessLine, Option<Regex>)>,
     /// Denials that depend on the client or the method.
-    pub conditional: Vec<Line>,
+    pub conditional: Vec<HtaccessLine>,
     /// Directives that protect no file.
-    pub others: Vec<Line>,
+    pub others: Vec<HtaccessLine>,
 }
 
 /// Section for the files with certain names.
 pub(super) struct Section {
-    pub line: Line,
+    pub line: HtaccessLine,
     /// `None` if only PCRE can read the pattern.
     pub pattern: Option<Regex>,
-    pub access: Access,
+    pub access: AccessRules,
 }
 
 /// Directives for access, in the syntax of Apache 2.2 and of 2.4.
 #[derive(Default)]
-pub(super) struct Access {
+pub(super) struct AccessRules {
     /// `Order allow,deny`, which denies by default.
-    denies_by_default: Option<Line>,
-    denies_all: Option<Line>,
+    denies_by_default: Option<HtaccessLine>,
+    denies_all: Option<HtaccessLine>,
     allows_all: bool,
     /// Demand for a password or an address.
-    pub restriction: Option<Line>,
+    pub restriction: Option<HtaccessLine>,
 }
 
 /// `RewriteRule` with its conditions.
 pub(super) struct Rewrite {
-    pub line: Line,
+    pub line: HtaccessLine,
     pub pattern: Pattern,
     /// Each of these lists must have a condition that holds.
     pub conditions: Vec<Vec<Condition>>,
@@ -106,9 +106,9 @@ pub(super) enum Action {
     Move(String),
 }
 
-impl Access {
+impl AccessRules {
     /// Returns `Some(Err(..))` with the line that closes the files, `Some(Ok(()))` if they are opened, and `None` if nothing is said.
-    pub fn verdict(&self) -> Option<Result<(), &Line>> {
+    pub fn decision(&self) -> Option<Result<(), &HtaccessLine>> {
         match (&self.denies_all, &self.denies_by_default, self.allows_all) {
             (Some(line), Some(_), _) | (Some(line), None, false) => Some(Err(line)),
             (None, Some(line), false) => Some(Err(line)),
@@ -122,8 +122,12 @@ impl Access {
 impl Pattern {
     fn new(text: &str, ignores_case: bool) -> Self {
         let bare = text.strip_prefix('!');
-        let own = bare.unwrap_or(text);
-        Self { regex: regex(own, ignores_case), is_negated: bare.is_some(), text: own.to_owned() }
+        let stripped = bare.unwrap_or(text);
+        Self {
+            regex: regex(stripped, ignores_case),
+            is_negated: bare.is_some(),
+            text: stripped.to_owned(),
+        }
     }
 
     /// Returns `None` if the pattern cannot be read.
@@ -219,15 +223,18 @@ enum Nesting {
 }
 
 /// Returns the lines that are no comments. A backslash joins a line to the next.
-fn lines(text: &str) -> Vec<Line> {
-    let (mut all, mut continues) = (Vec::<Line>::new(), false);
+fn lines(text: &str) -> Vec<HtaccessLine> {
+    let (mut all, mut continues) = (Vec::<HtaccessLine>::new(), false);
     for (index, text) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
-        let own = text.strip_suffix('\\');
+        let stripped = text.strip_suffix('\\');
         match all.last_mut().filter(|_| continues) {
-            Some(line) => line.text += own.unwrap_or(text),
-            None => all.push(Line { number: index + 1, text: own.unwrap_or(text).to_owned() }),
+            Some(line) => line.text += stripped.unwrap_or(text),
+            None => all.push(HtaccessLine {
+                number: index + 1,
+                text: stripped.unwrap_or(text).to_owned(),
+            }),
         }
-        continues = own.is_some();
+        continues = stripped.is_some();
     }
     all.retain(|line| !line.text.is_empty() && !line.text.starts_with('#'));
     all
@@ -279,21 +286,21 @@ impl Htaccess {
                 }
                 ("rewriteengine", _) => _ = file.rewrites.get_or_insert_default(),
                 ("redirectmatch", [status, pattern, ..]) if is_error(status) => {
-                    file.refusals.push((line, regex(pattern, false)));
+                    file.error_redirects.push((line, regex(pattern, false)));
                 }
                 ("redirect", [status, path, ..]) if is_error(status) => {
                     let pattern =
                         format!("^{}(/|$)", regex_lite::escape(path.trim_end_matches('/')));
-                    file.refusals.push((line, regex(&pattern, false)));
+                    file.error_redirects.push((line, regex(&pattern, false)));
                 }
-                (name, _) if HARMLESS.contains(&name) => {}
+                (name, _) if IGNORED_DIRECTIVES.contains(&name) => {}
                 _ => file.others.push(line),
             }
         }
         file
     }
 
-    fn open_section(&mut self, line: Line, tag: &[&str]) -> Nesting {
+    fn open_section(&mut self, line: HtaccessLine, tag: &[&str]) -> Nesting {
         let Some((name, rest)) = tag.split_first() else { return Nesting::Plain };
         let has_get = rest.iter().any(|method| method.eq_ignore_ascii_case("GET"));
         let pattern = match (name.to_ascii_lowercase().as_str(), rest) {
@@ -311,11 +318,11 @@ impl Htaccess {
             }
             _ => return Nesting::Plain,
         };
-        self.sections.push(Section { line, pattern, access: Access::default() });
+        self.sections.push(Section { line, pattern, access: AccessRules::default() });
         Nesting::Files
     }
 
-    fn add_access(&mut self, line: Line, open: &[Nesting]) {
+    fn add_access(&mut self, line: HtaccessLine, open: &[Nesting]) {
         let lower = line.text.to_ascii_lowercase().replace(", ", ",");
         let words = Vec::from_iter(lower.split_whitespace());
         let grants =

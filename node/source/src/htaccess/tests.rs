@@ -1,7 +1,10 @@
 use super::*;
 
 /// Returns the entries for `closed`, and the reason and line number of each gap.
-fn reviewed(root: &str, files: &[(&str, &str)]) -> (Vec<String>, Vec<(Reason, usize)>) {
+fn review_files(
+    root: &str,
+    files: &[(&str, &str)],
+) -> (Vec<String>, Vec<(UncoveredReason, usize)>) {
     let directory = tempfile::tempdir().unwrap();
     for (path, text) in files {
         let path = directory.path().join(path);
@@ -9,19 +12,19 @@ fn reviewed(root: &str, files: &[(&str, &str)]) -> (Vec<String>, Vec<(Reason, us
         std::fs::write(path, text).unwrap();
     }
     let paths = Vec::from_iter(files.iter().map(|(path, _)| PathBuf::from(path)));
-    let Review { closed, gaps } = review(directory.path(), root, &paths);
+    let HtaccessReview { closed, gaps } = review(directory.path(), root, &paths);
     (closed, gaps.into_iter().map(|gap| (gap.reason, gap.line.number)).collect())
 }
 
 /// Reviews a project with one `.htaccess` at its top.
-fn with_rules(rules: &str) -> (Vec<String>, Vec<(Reason, usize)>) {
+fn review_rules(rules: &str) -> (Vec<String>, Vec<(UncoveredReason, usize)>) {
     let files =
         ["index.php", "drafts/plan.txt", "drafts/old/a.txt", "css/site.css"].map(|path| (path, ""));
-    reviewed("", &[&[(".htaccess", rules)], files.as_slice()].concat())
+    review_files("", &[&[(".htaccess", rules)], files.as_slice()].concat())
 }
 
 #[test]
-fn directories_rewrite_rules_and_names_are_found() {
+fn denied_directories_and_extensions_are_closed() {
     let top = "RewriteRule ^/?(\\.git|bin|vendor|cache)/ - [F]\nRewriteCond %{HTTP_HOST} x\nRewriteRule ^js - [F]\n\
                <FilesMatch \"\\.ya?ml$\">\n Require all denied\n</FilesMatch>\n<Limit PUT>\nDeny from all\n</Limit>";
     let files = [
@@ -34,9 +37,9 @@ fn directories_rewrite_rules_and_names_are_found() {
         ("js/build.yml", ""),
         ("index.php", ""),
     ];
-    let (closed, gaps) = reviewed("", &files);
+    let (closed, gaps) = review_files("", &files);
     assert_eq!(closed, ["**/*.yaml", "**/*.yml", "bin", "cache", "temp", "vendor"]);
-    assert_eq!(gaps, [(Reason::Conditional, 3), (Reason::Conditional, 8)]);
+    assert_eq!(gaps, [(UncoveredReason::Conditional, 3), (UncoveredReason::Conditional, 8)]);
 }
 
 #[test]
@@ -55,7 +58,7 @@ fn each_way_to_hide_a_directory_closes_it() {
         "\u{feff}RewriteRule ^drafts/ - [F]",
         "RewriteRule (^|/)\\.(?!well-known\\/) index.php [L]\nRewriteRule ^drafts/(.*) index.php [L]",
     ] {
-        assert_eq!(with_rules(rules), (vec!["drafts".to_owned()], vec![]), "{rules}");
+        assert_eq!(review_rules(rules), (vec!["drafts".to_owned()], vec![]), "{rules}");
     }
 }
 
@@ -63,62 +66,67 @@ fn each_way_to_hide_a_directory_closes_it() {
 fn front_controller_closes_only_the_files_that_apache_does_not_send() {
     let usual = "RewriteCond %{REQUEST_FILENAME} !-f\nRewriteCond %{REQUEST_FILENAME} !-d\nRewriteRule . /index.php [L]";
     let early = "RewriteCond %{REQUEST_FILENAME} -f\nRewriteRule ^ - [L]\nRewriteRule ^ %{ENV:BASE}/index.php [L]";
-    assert_eq!(with_rules(usual), (vec![], vec![]));
-    assert_eq!(with_rules(early), (vec![], vec![]));
+    assert_eq!(review_rules(usual), (vec![], vec![]));
+    assert_eq!(review_rules(early), (vec![], vec![]));
     let listed = "RewriteCond $1 !^(index\\.php|css)\nRewriteRule ^(.*)$ /index.php/$1 [L]";
-    assert_eq!(with_rules(listed).0, ["drafts"]);
+    assert_eq!(review_rules(listed).0, ["drafts"]);
 }
 
 #[test]
-fn rules_that_are_not_carried_over_are_named() {
+fn uncovered_rules_are_reported_with_a_reason() {
     for (rules, gap) in [
-        ("RewriteRule ^drafts/(?!public/) index.php [L]", (Reason::Unreadable, 1)),
+        ("RewriteRule ^drafts/(?!public/) index.php [L]", (UncoveredReason::Unreadable, 1)),
         (
             "RewriteCond %{REMOTE_ADDR} !^10\\.\nRewriteRule ^drafts/ - [F]",
-            (Reason::Conditional, 2),
+            (UncoveredReason::Conditional, 2),
         ),
-        ("RewriteRule ^drafts/.*\\.txt$ - [F]", (Reason::LaterFiles, 1)),
-        ("<Files secret.ini>\nDeny from all\n</Files>", (Reason::LaterFiles, 1)),
-        ("AuthType Basic\nRequire valid-user", (Reason::WholeSite, 2)),
-        ("RewriteRule ^api/ index.php [L]", (Reason::NoProtection, 1)),
-        ("RewriteRule ^old/(.*) /new/$1 [R=301]", (Reason::NoProtection, 1)),
-        ("RewriteRule ^css/(.*)$ min.php?f=$1 [L]", (Reason::Script, 1)),
-        ("RewriteRule ^(.*)$ css/$1 [L]", (Reason::OtherRoot, 1)),
-        ("Header set X-Frame-Options DENY", (Reason::NoProtection, 1)),
+        ("RewriteRule ^drafts/.*\\.txt$ - [F]", (UncoveredReason::FutureFiles, 1)),
+        ("<Files secret.ini>\nDeny from all\n</Files>", (UncoveredReason::FutureFiles, 1)),
+        ("AuthType Basic\nRequire valid-user", (UncoveredReason::WholeSite, 2)),
+        ("RewriteRule ^api/ index.php [L]", (UncoveredReason::NoProtection, 1)),
+        ("RewriteRule ^old/(.*) /new/$1 [R=301]", (UncoveredReason::NoProtection, 1)),
+        ("RewriteRule ^css/(.*)$ min.php?f=$1 [L]", (UncoveredReason::Script, 1)),
+        ("RewriteRule ^(.*)$ css/$1 [L]", (UncoveredReason::OtherRoot, 1)),
+        ("Header set X-Frame-Options DENY", (UncoveredReason::NoProtection, 1)),
     ] {
-        assert_eq!(with_rules(rules).1, [gap], "{rules}");
+        assert_eq!(review_rules(rules).1, [gap], "{rules}");
     }
-    assert!(with_rules("RewriteRule ^api/ index.php [L]").0.is_empty());
+    assert!(review_rules("RewriteRule ^api/ index.php [L]").0.is_empty());
 }
 
 #[test]
-fn password_or_address_closes_a_directory_and_is_named() {
+fn restricted_directory_is_closed_and_reported() {
     for (rules, number) in [
         ("AuthType Basic\nRequire valid-user", 2),
         ("Order deny,allow\nDeny from all\nAllow from 10.0.0.1", 3),
     ] {
-        let found =
-            reviewed("", &[("index.php", ""), ("admin/.htaccess", rules), ("admin/index.php", "")]);
+        let found = review_files(
+            "",
+            &[("index.php", ""), ("admin/.htaccess", rules), ("admin/index.php", "")],
+        );
         assert_eq!(
             found,
-            (vec!["admin".to_owned()], vec![(Reason::Restriction, number)]),
+            (vec!["admin".to_owned()], vec![(UncoveredReason::Restriction, number)]),
             "{rules}"
         );
     }
 }
 
 #[test]
-fn directory_that_opens_some_files_again_keeps_only_the_others_closed() {
+fn partly_allowed_directory_closes_only_its_denied_files() {
     let rules = "Order allow,deny\n<FilesMatch \"\\.webp$\">\nAllow from all\n</FilesMatch>";
     let found =
-        reviewed("", &[("index.php", ""), ("theme/.htaccess", rules), ("theme/page.twig", "")]);
-    assert_eq!(found, (vec!["theme/page.twig".to_owned()], vec![(Reason::LaterFiles, 1)]));
+        review_files("", &[("index.php", ""), ("theme/.htaccess", rules), ("theme/page.twig", "")]);
+    assert_eq!(
+        found,
+        (vec!["theme/page.twig".to_owned()], vec![(UncoveredReason::FutureFiles, 1)])
+    );
 }
 
 #[test]
 fn rules_above_the_root_do_not_close_the_site() {
     for rules in ["Require all denied", "RewriteRule .* public/index.php [L]"] {
-        let found = reviewed(
+        let found = review_files(
             "public",
             &[(".htaccess", rules), ("public/index.php", ""), ("public/a.css", "")],
         );
@@ -128,15 +136,15 @@ fn rules_above_the_root_do_not_close_the_site() {
 
 #[test]
 fn directories_that_a_rule_names_are_closed_before_they_exist() {
-    assert_eq!(with_rules("RewriteRule ^(drafts|data)/ index.php [L]").0, ["data", "drafts"]);
+    assert_eq!(review_rules("RewriteRule ^(drafts|data)/ index.php [L]").0, ["data", "drafts"]);
     assert_eq!(
-        with_rules("RewriteRule ^content/(pages|tmp)/.*$ - [R=404,L]").0,
+        review_rules("RewriteRule ^content/(pages|tmp)/.*$ - [R=404,L]").0,
         ["content/pages", "content/tmp"]
     );
 }
 
 #[test]
-fn many_closed_files_become_their_directory() {
+fn many_closed_files_collapse_into_their_directory() {
     let classes = Vec::from_iter((0..100).map(|number| format!("system/src/{number}/a.php")));
     let mut files = vec![
         (".htaccess", "RewriteRule ^system/.*\\.php$ - [F]"),
@@ -144,5 +152,5 @@ fn many_closed_files_become_their_directory() {
         ("system/a.css", ""),
     ];
     files.extend(classes.iter().map(|path| (path.as_str(), "")));
-    assert_eq!(reviewed("", &files).0, ["system/src"]);
+    assert_eq!(review_files("", &files).0, ["system/src"]);
 }

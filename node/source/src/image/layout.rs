@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 4;
 
 /// Files of an image.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct ImageLayout {
     pub(super) config: PathBuf,
     /// Layers, the lowest first, each with its digest without compression.
     pub(super) layers: Vec<(PathBuf, Checksum)>,
@@ -25,7 +25,7 @@ pub(super) struct Layout {
 /// Entry in the `manifest.json` of `docker save`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct SaveManifest {
     config: String,
     layers: Vec<String>,
     repo_tags: Option<Vec<String>>,
@@ -33,7 +33,7 @@ struct Saved {
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Document {
+enum OciDocument {
     Index { manifests: Vec<Descriptor> },
     Manifest { config: Descriptor, layers: Vec<Descriptor> },
 }
@@ -58,11 +58,11 @@ struct Annotations {
 
 #[derive(Deserialize)]
 struct Config {
-    rootfs: RootFiles,
+    rootfs: RootFs,
 }
 
 #[derive(Deserialize)]
-struct RootFiles {
+struct RootFs {
     diff_ids: Vec<String>,
 }
 
@@ -72,11 +72,11 @@ impl Descriptor {
     }
 }
 
-impl Layout {
+impl ImageLayout {
     pub(super) fn read(directory: &Path) -> Result<Self, String> {
         let directory = &directory.canonicalize().map_err(|error| error.to_string())?;
-        let saved = match inside(directory, "manifest.json") {
-            Ok(manifest) => only(read_json(&manifest)?)?,
+        let saved = match contained_file(directory, "manifest.json") {
+            Ok(manifest) => single_image(read_json(&manifest)?)?,
             Err(_) if directory.join("index.json").exists() => follow_index(directory)?,
             Err(_) => {
                 return Err(
@@ -84,7 +84,7 @@ impl Layout {
                 );
             }
         };
-        let config = inside(directory, &saved.config)?;
+        let config = contained_file(directory, &saved.config)?;
         let digests = read_json::<Config>(&config)?.rootfs.diff_ids;
         if digests.len() != saved.layers.len() || digests.len() > LAYERS_MAX {
             return Err(format!(
@@ -97,7 +97,7 @@ impl Layout {
             .layers
             .iter()
             .zip(digests)
-            .map(|(path, digest)| Ok((inside(directory, path)?, digest.parse()?)));
+            .map(|(path, digest)| Ok((contained_file(directory, path)?, digest.parse()?)));
         let tag = saved.repo_tags.iter().flatten().find_map(|name| name.rsplit(':').next());
         Ok(Self {
             config,
@@ -107,23 +107,23 @@ impl Layout {
     }
 }
 
-fn follow_index(directory: &Path) -> Result<Saved, String> {
+fn follow_index(directory: &Path) -> Result<SaveManifest, String> {
     let (mut path, mut names) = ("index.json".to_owned(), Vec::new());
     for _ in 0..=DEPTH_MAX {
-        match read_json(&inside(directory, &path)?)? {
-            Document::Manifest { config, layers } => {
-                return Ok(Saved {
+        match read_json(&contained_file(directory, &path)?)? {
+            OciDocument::Manifest { config, layers } => {
+                return Ok(SaveManifest {
                     config: config.path(),
                     layers: layers.iter().map(Descriptor::path).collect(),
                     repo_tags: Some(names),
                 });
             }
-            Document::Index { mut manifests } => {
+            OciDocument::Index { mut manifests } => {
                 // Attestations have the system "unknown".
-                manifests.retain(|it| {
-                    it.platform.as_ref().is_none_or(|platform| platform.os == "linux")
+                manifests.retain(|descriptor| {
+                    descriptor.platform.as_ref().is_none_or(|platform| platform.os == "linux")
                 });
-                let next = only(manifests)?;
+                let next = single_image(manifests)?;
                 path = next.path();
                 names.extend(next.annotations.and_then(|it| it.name));
             }
@@ -132,23 +132,23 @@ fn follow_index(directory: &Path) -> Result<Saved, String> {
     Err("its index leads to no image".to_owned())
 }
 
-fn only<T>(images: Vec<T>) -> Result<T, String> {
-    let refusal = |all: Vec<T>| {
+fn single_image<T>(images: Vec<T>) -> Result<T, String> {
+    let count_error = |all: Vec<T>| {
         format!(
             "holds {} images. Save only one: name its tag, as in shop:latest, and build it only for the platform of the servers",
             all.len()
         )
     };
-    <[T; 1]>::try_from(images).map(|[image]| image).map_err(refusal)
+    <[T; 1]>::try_from(images).map(|[image]| image).map_err(count_error)
 }
 
 /// Returns the path of a file in the directory. An archive could name any file of this machine, or link to it.
-fn inside(directory: &Path, name: &str) -> Result<PathBuf, String> {
+fn contained_file(directory: &Path, name: &str) -> Result<PathBuf, String> {
     let path = directory
         .join(name)
         .canonicalize()
         .ok()
-        .filter(|it| it.starts_with(directory) && it.is_file());
+        .filter(|resolved| resolved.starts_with(directory) && resolved.is_file());
     path.ok_or_else(|| format!("has no file {name}"))
 }
 
@@ -164,17 +164,17 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
 mod tests {
     use super::*;
 
-    fn read(files: &[(&str, &str)]) -> Result<Layout, String> {
+    fn read(files: &[(&str, &str)]) -> Result<ImageLayout, String> {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("blobs")).unwrap();
         files
             .iter()
             .for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
-        Layout::read(directory.path())
+        ImageLayout::read(directory.path())
     }
 
     #[test]
-    fn an_attestation_is_no_second_image() {
+    fn attestation_does_not_count_as_an_image() {
         let layout = read(&[
             (
                 "index.json",
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn files_outside_and_loops_are_refused() {
+    fn outside_files_and_index_loops_are_rejected() {
         let outside = read(&[("manifest.json", r#"[{"Config":"/etc/passwd","Layers":[]}]"#)]);
         assert_eq!(outside.unwrap_err(), "has no file /etc/passwd");
         let endless = read(&[("index.json", r#"{"manifests":[{"digest":"../index.json"}]}"#)]);

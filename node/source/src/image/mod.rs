@@ -13,58 +13,61 @@ use baton_base::id::Version;
 use baton_spec::service;
 use serde_json::Value;
 
-use super::archive::{Archive, Format};
+use super::archive::{ArchiveFormat, CheckedArchive};
 use super::checksum::Checksum;
 use super::temporary_directory;
-use baton_api::exit::Failed;
-use baton_files::access::Access;
-use baton_files::engine::Engine;
+use baton_api::exit::CommandError;
+use baton_files::access::FileAccess;
+use baton_files::engine::ContainerEngine;
 use baton_files::image::{config_file, layer, layer_files};
 use baton_files::runnable::read_service_file;
-use layout::Layout;
+use layout::ImageLayout;
 pub use layout::read_json;
 
 /// Image to release, if one is named.
 #[derive(Clone, Debug, Default)]
-pub struct ImageChoice {
+pub struct ImageOptions {
     /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
     /// baton.toml is then taken from the directory, by default the present one.
     pub image: Option<String>,
     /// Engine that has the image, if both have one of this name: docker or podman.
-    pub engine: Option<Engine>,
+    pub engine: Option<ContainerEngine>,
 }
 
 /// Smallest `baton.toml` for an image.
-const LEAST_FILE: &str =
+const MINIMAL_SERVICE_FILE: &str =
     "service = \"shop\"\n[container]\nport = 80\n[ready]\nhttp = \"http://127.0.0.1:${port}/\"";
 
 /// First bytes of a compressed layer, and the program that unpacks it.
 const COMPRESSIONS: [(&[u8], &str); 2] = [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd")];
 
-/// Refuses a directory whose `baton.toml` cannot run an image. People know the directory as `named`.
-pub fn check_definition(directory: &Path, named: &str) -> Result<(), Failed> {
-    let text = read_service_file(directory).map_err(Failed::refused)?.unwrap_or_default();
+/// Refuses a directory whose `baton.toml` cannot run an image. People know the directory as `display_name`.
+pub fn check_definition(directory: &Path, display_name: &str) -> Result<(), CommandError> {
+    let text = read_service_file(directory).map_err(CommandError::refused)?.unwrap_or_default();
     let file = service::parse(&text)
-        .map_err(|error| Failed::refused(format!("{named}/baton.toml: {error}")))?;
+        .map_err(|error| CommandError::refused(format!("{display_name}/baton.toml: {error}")))?;
     match file.spec.and_then(|spec| spec.container) {
         Some(_) => Ok(()),
-        None => Err(Failed::refused(format!(
-            "an image needs {named}/baton.toml with a section [container]. A minimal one:\n\n{LEAST_FILE}"
+        None => Err(CommandError::refused(format!(
+            "an image needs {display_name}/baton.toml with a section [container]. A minimal one:\n\n{MINIMAL_SERVICE_FILE}"
         ))),
     }
 }
 
 /// Returns the only engine that has an `image` or a `container` of this name, with its description.
 pub async fn inspect(
-    chosen: Option<Engine>,
+    chosen: Option<ContainerEngine>,
     kind: &str,
     name: &str,
-) -> Result<(Engine, Value), Failed> {
+) -> Result<(ContainerEngine, Value), CommandError> {
     let (mut found, mut reasons) = (Vec::new(), Vec::new());
-    for engine in Engine::ALL.into_iter().filter(|engine| chosen.is_none_or(|it| it == *engine)) {
-        match engine.ask(&[kind, "inspect", "--", name]).await {
+    for engine in
+        ContainerEngine::ALL.into_iter().filter(|engine| chosen.is_none_or(|it| it == *engine))
+    {
+        match engine.query(&[kind, "inspect", "--", name]).await {
             Ok(text) => {
-                let [described]: [Value; 1] = serde_json::from_str(&text).map_err(Failed::error)?;
+                let [described]: [Value; 1] =
+                    serde_json::from_str(&text).map_err(CommandError::error)?;
                 found.push((engine, described));
             }
             Err(reason) => reasons.push(reason),
@@ -73,12 +76,12 @@ pub async fn inspect(
     // The command docker can be another name for podman, which comes last.
     match (found.pop(), found.pop()) {
         (Some((_, one)), Some((_, other))) if one.get("Id") != other.get("Id") => {
-            Err(Failed::refused(format!(
+            Err(CommandError::refused(format!(
                 "both engines have the {kind} {name}: add --engine docker, or --engine podman"
             )))
         }
         (Some(found), _) => Ok(found),
-        (None, _) => Err(Failed::refused(format!(
+        (None, _) => Err(CommandError::refused(format!(
             "this machine has no {kind} {name}, and baton pulls nothing:\n  {}",
             reasons.join("\n  ")
         ))),
@@ -86,22 +89,26 @@ pub async fn inspect(
 }
 
 /// Adds an image to the files of a release. Returns the version that the image suggests: its tag, or else its id.
-pub async fn add(image: &str, engine: Option<Engine>, tree: &Path) -> Result<Version, Failed> {
+pub async fn add_to_release(
+    image: &str,
+    engine: Option<ContainerEngine>,
+    tree: &Path,
+) -> Result<Version, CommandError> {
     let scratch = temporary_directory()?;
-    let layout = Layout::read(&directory_of(image, engine, scratch.path()).await?);
-    let layout = layout.map_err(|why| Failed::refused(format!("{image}: {why}")))?;
+    let layout = ImageLayout::read(&unpack_image(image, engine, scratch.path()).await?);
+    let layout = layout.map_err(|reason| CommandError::refused(format!("{image}: {reason}")))?;
     let id = write(&layout, tree, scratch.path())
-        .map_err(|error| Failed::error(format!("{image}: {error}")))?;
+        .map_err(|error| CommandError::error(format!("{image}: {error}")))?;
     let tag = layout.tag.filter(|tag| tag != "latest").and_then(|tag| tag.parse().ok());
-    tag.map_or_else(|| format!("{:.12}", id.to_string()).parse().map_err(Failed::error), Ok)
+    tag.map_or_else(|| format!("{:.12}", id.to_string()).parse().map_err(CommandError::error), Ok)
 }
 
 /// Returns a directory with the image. An archive is unpacked below `scratch`.
-async fn directory_of(
+async fn unpack_image(
     image: &str,
-    engine: Option<Engine>,
+    engine: Option<ContainerEngine>,
     scratch: &Path,
-) -> Result<PathBuf, Failed> {
+) -> Result<PathBuf, CommandError> {
     let (path, saved, unpacked) =
         (Path::new(image), scratch.join("saved.tar"), scratch.join("unpacked"));
     // A directory with sources often has the name of its image.
@@ -109,39 +116,39 @@ async fn directory_of(
         return Ok(path.to_owned());
     }
     let archive = if path.is_file() {
-        path.canonicalize().map_err(Failed::error)? // for tar, a name with a colon is on another host
+        path.canonicalize().map_err(CommandError::error)? // for tar, a name with a colon is on another host
     } else {
         inspect(engine, "image", image)
             .await?
             .0
             .save(image, &saved)
             .await
-            .map_err(Failed::error)?;
+            .map_err(CommandError::error)?;
         saved.clone()
     };
-    Access::Public.new_directory(&unpacked).map_err(Failed::error)?;
-    Archive::open(&archive, Format::of(".tar")?)?.unpack(&unpacked)?;
+    FileAccess::Public.create_new_directory(&unpacked).map_err(CommandError::error)?;
+    CheckedArchive::open(&archive, ArchiveFormat::from_file_name(".tar")?)?.unpack(&unpacked)?;
     let _ = std::fs::remove_file(saved); // makes room early
     Ok(unpacked)
 }
 
 /// Writes the files of an image, and returns its id.
-fn write(layout: &Layout, tree: &Path, scratch: &Path) -> io::Result<Checksum> {
+fn write(layout: &ImageLayout, tree: &Path, scratch: &Path) -> io::Result<Checksum> {
     let config = config_file(tree);
-    config.parent().map_or(Ok(()), |it| Access::Public.directory(it))?;
-    Access::Public.write(&config, std::fs::read(&layout.config)?)?;
+    config.parent().map_or(Ok(()), |it| FileAccess::Public.ensure_directory(it))?;
+    FileAccess::Public.write(&config, std::fs::read(&layout.config)?)?;
     for (number, (stored, digest)) in layout.layers.iter().enumerate() {
         let plain = uncompressed(stored, scratch)?;
-        if Checksum::of(&plain)? != *digest {
+        if Checksum::of_file(&plain)? != *digest {
             return Err(io::Error::other(format!(
                 "the layer {digest} is damaged: save the image again"
             )));
         }
-        let [headers, contents] =
-            layer_files(tree, number).map(|path| Access::Public.file(path).map(BufWriter::new));
+        let [headers, contents] = layer_files(tree, number)
+            .map(|path| FileAccess::Public.create_file(path).map(BufWriter::new));
         layer::split(&mut BufReader::new(File::open(plain)?), &mut headers?, &mut contents?)?;
     }
-    Checksum::of(&config)
+    Checksum::of_file(&config)
 }
 
 /// Returns the path of a layer without compression. With it, one changed file would change all chunks after it.
@@ -152,16 +159,16 @@ fn uncompressed(layer: &Path, scratch: &Path) -> io::Result<PathBuf> {
         return Ok(layer.to_owned());
     };
     let plain = scratch.join("layer.tar");
-    let ended = Command::new(program)
+    let output = Command::new(program)
         .arg("-dc")
         .stdin(File::open(layer)?)
-        .stdout(Access::Public.file(&plain)?)
+        .stdout(FileAccess::Public.create_file(&plain)?)
         .output();
-    let ended = ended
+    let output = output
         .map_err(|error| io::Error::other(format!("{program}: {error}: apt install {program}")))?;
-    ended
+    output
         .status
         .success()
         .then_some(plain)
-        .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&ended.stderr).trim()))
+        .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
 }

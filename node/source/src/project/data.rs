@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::declared::{Declared, joined};
+use super::declarations::{Declarations, join_paths};
 use super::dependencies::Dependencies;
-use super::files::{Project, is_plain};
-use super::image::Candidate;
-use super::proposal::Proposal;
+use super::files::{Project, is_shell_safe};
+use super::image::DockerfileCandidate;
+use super::proposal::ServiceProposal;
 
 /// Names of directories that git ignores because they hold data.
-const NAMES: [&str; 10] = [
+const DATA_DIR_NAMES: [&str; 10] = [
     "data",
     "var",
     "db",
@@ -23,10 +23,10 @@ const NAMES: [&str; 10] = [
 ];
 
 /// Names among these that no template of a `.gitignore` has, so that the project has chosen them.
-const UPLOADS: [&str; 3] = ["uploads", "upload", "attachments"];
+const UPLOAD_DIR_NAMES: [&str; 3] = ["uploads", "upload", "attachments"];
 
 /// Extensions of the programs and templates that make a directory a part of the application.
-const CODE: [&str; 36] = [
+const CODE_EXTENSIONS: [&str; 36] = [
     "cjs", "cs", "erb", "ex", "exs", "go", "java", "js", "json", "jsx", "kt", "lua", "mjs", "php",
     "pl", "prisma", "py", "rake", "rb", "rs", "scala", "sh", "sql", "svelte", "ts", "tsx", "vue",
     "ejs", "haml", "hbs", "j2", "jinja", "phtml", "pug", "tpl", "twig",
@@ -39,19 +39,20 @@ const ENTRIES_MAX: usize = 10_000;
 const PLACEHOLDER_BYTES_MAX: usize = 100;
 
 /// Directories that a build fills. A volume would hide those of the next release.
-const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
+const BUILD_OUTPUT_DIRS: [&str; 6] =
+    ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
 
-pub(super) fn is_built(path: &str) -> bool {
-    BUILT.iter().any(|it| Path::new(path).ends_with(it))
+pub(super) fn is_build_output(path: &str) -> bool {
+    BUILD_OUTPUT_DIRS.iter().any(|it| Path::new(path).ends_with(it))
 }
 
 /// Returns whether the name of a directory says that it has data.
-pub(super) fn is_for_data(path: &str) -> bool {
-    path.rsplit('/').next().is_some_and(|name| NAMES.contains(&name))
+pub(super) fn has_data_dir_name(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| DATA_DIR_NAMES.contains(&name))
 }
 
 /// Returns a file with code below a directory, at any depth, that git tracks or would add.
-fn code_in(project: &Project, directory: &str) -> Option<PathBuf> {
+fn find_code_file(project: &Project, directory: &str) -> Option<PathBuf> {
     let is_code = |file: &PathBuf| {
         let is_placeholder = file.ends_with("index.php")
             && project.read_whole(&file.to_string_lossy()).is_ok_and(|text| {
@@ -59,7 +60,9 @@ fn code_in(project: &Project, directory: &str) -> Option<PathBuf> {
                     && !text.contains("require")
                     && !text.contains("include")
             });
-        file.extension().is_some_and(|own| CODE.iter().any(|code| own == *code)) && !is_placeholder
+        file.extension()
+            .is_some_and(|extension| CODE_EXTENSIONS.iter().any(|code| extension == *code))
+            && !is_placeholder
     };
     let full = project.0.join(directory);
     // A downloaded archive has no repository, and its `.gitignore` still tells code from data.
@@ -75,50 +78,50 @@ fn code_in(project: &Project, directory: &str) -> Option<PathBuf> {
 }
 
 pub(super) fn has_code(project: &Project, directory: &str) -> bool {
-    code_in(project, directory).is_some()
+    find_code_file(project, directory).is_some()
 }
 
 /// Returns the outermost directories below `directory` that have no code.
-fn without_code(project: &Project, directory: &str) -> Vec<String> {
+fn code_free_dirs(project: &Project, directory: &str) -> Vec<String> {
     let inner = project.find(&format!("{directory}/*")).into_iter();
     let inner = inner
         .filter(|path| project.0.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()));
     inner
-        .flat_map(
-            |path| if has_code(project, &path) { without_code(project, &path) } else { vec![path] },
-        )
+        .flat_map(|path| {
+            if has_code(project, &path) { code_free_dirs(project, &path) } else { vec![path] }
+        })
         .collect()
 }
 
 /// Returns whether a volume would hide the code of later releases.
 pub(super) fn hides_code(project: &Project, volume: &str, workdir: Option<&str>) -> bool {
-    is_built(volume)
+    is_build_output(volume)
         || workdir.is_some_and(|top| top != "/" && Path::new(top).starts_with(volume))
-        || in_project(project, volume, workdir).is_some_and(|path| has_code(project, &path))
+        || project_path(project, volume, workdir).is_some_and(|path| has_code(project, &path))
 }
 
 /// Names a volume for which [`hides_code`] holds.
-pub(super) fn hiding(volume: &str, file: &str) -> String {
+pub(super) fn hides_code_note(volume: &str, file: &str) -> String {
     format!(
         "the volume {volume} of {file}, which would hide the files of later releases. If the service keeps data below it, add that directory to --persist"
     )
 }
 
 /// Returns the place in the project of a path in its container, whose `WORKDIR` may be known.
-fn in_project(project: &Project, volume: &str, workdir: Option<&str>) -> Option<String> {
+fn project_path(project: &Project, volume: &str, workdir: Option<&str>) -> Option<String> {
     let below = workdir.and_then(|top| Path::new(volume).strip_prefix(top).ok()?.to_str());
     let ends = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
     // A volume at the top, such as /data, is only where a variable of the image leads the application.
     let existing = ends.skip(1).find(|end| !end.is_empty() && project.0.join(end).is_dir());
     // A directory for logs often has the name of the application, as its package has.
     let existing = existing.filter(|_| !volume.starts_with("/var/log/"));
-    joined("", below.or(existing)?).filter(|path| !path.is_empty())
+    join_paths("", below.or(existing)?).filter(|path| !path.is_empty())
 }
 
 /// Returns the directories that a line of a `.gitignore` shows to hold data. Some may have code, too.
-pub(super) fn ignored(project: &Project) -> Vec<String> {
+pub(super) fn ignored_data_dirs(project: &Project) -> Vec<String> {
     // The usual template for Python has `var`, `instance` and `media`, whether the project uses them or not.
-    let has_database = Dependencies::of(project).sqlite_driver().is_some();
+    let has_database = Dependencies::read(project).sqlite_driver().is_some();
     let mut found = Vec::new();
     for file in project.find(".gitignore */.gitignore */*/.gitignore") {
         let (parent, text) =
@@ -126,9 +129,9 @@ pub(super) fn ignored(project: &Project) -> Vec<String> {
         for line in
             text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('!'))
         {
-            let Some(path) = joined(parent, line) else { continue };
+            let Some(path) = join_paths(parent, line) else { continue };
             let parts = Vec::from_iter(path.split('/'));
-            let named = parts.iter().enumerate().filter(|(_, part)| NAMES.contains(part));
+            let named = parts.iter().enumerate().filter(|(_, part)| DATA_DIR_NAMES.contains(part));
             let mut directories =
                 named.map(|(last, _)| parts.get(..=last).unwrap_or_default().join("/"));
             // `/db/*.sqlite3` says nothing of the rest of `db`.
@@ -136,11 +139,12 @@ pub(super) fn ignored(project: &Project) -> Vec<String> {
             let directory =
                 directories.find(|directory| directory == whole || !has_code(project, directory));
             let Some(directory) = directory else { continue };
-            let is_for_uploads = UPLOADS.iter().any(|name| Path::new(&directory).ends_with(name))
-                && !directory.contains('*');
+            let is_for_uploads =
+                UPLOAD_DIR_NAMES.iter().any(|name| Path::new(&directory).ends_with(name))
+                    && !directory.contains('*');
             // A line without a slash holds at any depth.
             let mut deeper = Vec::new();
-            if is_for_uploads && UPLOADS.contains(&line.trim_end_matches('/')) {
+            if is_for_uploads && UPLOAD_DIR_NAMES.contains(&line.trim_end_matches('/')) {
                 let name = line.trim_end_matches('/');
                 deeper = project.find(&format!("{parent}*/{name} {parent}*/*/{name}"));
                 deeper.retain(|path| crate::git::is_ignored(&project.0, path));
@@ -155,17 +159,17 @@ pub(super) fn ignored(project: &Project) -> Vec<String> {
     found
 }
 
-impl Proposal {
+impl ServiceProposal {
     /// Narrows each directory of `persist` that has code in this project. Later releases could not change that code.
-    fn spare_code(&mut self, project: &Project) {
-        for path in std::mem::take(&mut self.all.persist) {
-            let Some(file) = code_in(project, &path) else {
-                self.all.persist.push(path);
+    fn narrow_persist_around_code(&mut self, project: &Project) {
+        for path in std::mem::take(&mut self.merged.persist) {
+            let Some(file) = find_code_file(project, &path) else {
+                self.merged.persist.push(path);
                 continue;
             };
-            self.all.persist.extend(without_code(project, &path));
-            self.all.keeps_files = true;
-            self.all.warns.push(format!(
+            self.merged.persist.extend(code_free_dirs(project, &path));
+            self.merged.keeps_files = true;
+            self.merged.warns.push(format!(
                 "{path} is not in --persist as a whole, because that would hide later changes of {}. Add each directory below it in which the application writes",
                 file.display()
             ));
@@ -173,24 +177,28 @@ impl Proposal {
     }
 
     /// Adds the directories with data to `persist`, and names the volumes that have no place in the project.
-    pub(super) fn find_data(
+    pub(super) fn add_data_dirs(
         &mut self,
         project: &Project,
-        declared: &[Declared],
-        image: Option<&Candidate>,
+        declared: &[Declarations],
+        image: Option<&DockerfileCandidate>,
     ) {
         let workdir = image.and_then(|image| image.stage.directory.as_deref());
-        let of_image = image
-            .iter()
-            .flat_map(|it| it.stage.volumes.iter().map(|path| (path, &it.build.dockerfile)));
-        let of_files = declared
-            .iter()
-            .flat_map(|it| it.volumes.iter().chain(&it.odd_volumes).map(|path| (path, &it.file)));
+        let image_volumes = image.iter().flat_map(|candidate| {
+            candidate.stage.volumes.iter().map(|path| (path, &candidate.build.dockerfile))
+        });
+        let declared_volumes = declared.iter().flat_map(|declaration| {
+            declaration
+                .volumes
+                .iter()
+                .chain(&declaration.unsupported_volumes)
+                .map(|path| (path, &declaration.file))
+        });
         let mut found = Vec::new();
-        for (volume, file) in of_image.chain(of_files) {
-            let place = in_project(project, volume, workdir);
-            match place.filter(|path| !self.is_static() && !path.contains(' ')) {
-                _ if hides_code(project, volume, workdir) => self.unused.push(hiding(volume, file)),
+        for (volume, file) in image_volumes.chain(declared_volumes) {
+            let relative_path = project_path(project, volume, workdir);
+            match relative_path.filter(|path| !self.is_static() && !path.contains(' ')) {
+                _ if hides_code(project, volume, workdir) => self.unused.push(hides_code_note(volume, file)),
                 Some(path) => found.push((path, file.as_str())),
                 None => self.unused.push(format!(
                     "the volume {volume} of {file}. If the service writes there, add that directory to --persist"
@@ -198,32 +206,32 @@ impl Proposal {
             }
         }
         found.extend(
-            ignored(project)
+            ignored_data_dirs(project)
                 .into_iter()
                 .filter(|_| !self.is_static())
                 .map(|path| (path, ".gitignore")),
         );
         let mut kept = Vec::new();
         for (path, file) in found {
-            let all = &mut self.all;
+            let all = &mut self.merged;
             let overlaps = |other: &String| {
                 Path::new(other).starts_with(&path) || Path::new(&path).starts_with(other)
             };
-            let is_settled =
+            let is_covered =
                 all.persist.iter().chain(&all.writable).chain(&all.assets).any(overlaps);
-            if !is_settled && is_plain(&path) && !path.contains([' ', '=', '@', ':']) {
+            if !is_covered && is_shell_safe(&path) && !path.contains([' ', '=', '@', ':']) {
                 kept.extend((!has_code(project, &path)).then(|| format!("{path} ({file})")));
                 all.persist.push(path);
             }
         }
-        self.spare_code(project);
+        self.narrow_persist_around_code(project);
         if !kept.is_empty() {
-            self.all.assumes.push(format!(
+            self.merged.assumes.push(format!(
                 "the application keeps data in {}, so --persist has that",
                 kept.join(", ")
             ));
-        } else if self.all.hides_data && self.all.persist.is_empty() {
-            self.all
+        } else if self.merged.hides_data && self.merged.persist.is_empty() {
+            self.merged
                 .unknown
                 .push("where the application writes. Add those paths to --persist".to_owned());
         }

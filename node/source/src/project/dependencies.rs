@@ -8,7 +8,7 @@ use super::files::Project;
 use baton_base::collect::CollectTree as _;
 
 /// Manifests in JSON or TOML, each with a table whose keys are packages.
-const TABLES: [(&str, &str); 6] = [
+const DEPENDENCY_TABLES: [(&str, &str); 6] = [
     ("package.json", "/dependencies"),
     ("package.json", "/optionalDependencies"),
     ("composer.json", "/require"),
@@ -18,7 +18,7 @@ const TABLES: [(&str, &str); 6] = [
 ];
 
 /// Manifests that are programs or XML. Each of their words may be a package.
-const OTHERS: &str = "go.mod Gemfile mix.exs pom.xml build.gradle build.gradle.kts *.csproj */*.csproj src/*/*.csproj";
+const UNPARSED_MANIFESTS: &str = "go.mod Gemfile mix.exs pom.xml build.gradle build.gradle.kts *.csproj */*.csproj src/*/*.csproj";
 
 /// Parts of the names of drivers for databases that run as servers.
 const SERVER_DRIVERS: [&str; 9] =
@@ -28,10 +28,10 @@ const SERVER_DRIVERS: [&str; 9] =
 pub(super) struct Dependencies(BTreeSet<String>);
 
 impl Dependencies {
-    pub(super) fn of(project: &Project) -> Self {
+    pub(super) fn read(project: &Project) -> Self {
         let mut names = BTreeSet::new();
-        for (file, key) in TABLES {
-            let file = project.values(file);
+        for (file, key) in DEPENDENCY_TABLES {
+            let file = project.read_structured(file);
             for (name, options) in
                 file.pointer(key).and_then(Value::as_object).into_iter().flatten()
             {
@@ -42,12 +42,12 @@ impl Dependencies {
         }
         let read = |files| project.find(files).into_iter().filter_map(|it| project.read(&it).ok());
         let lists = String::from_iter(read("requirements*.txt requirements/*.txt"));
-        let pyproject = project.values("pyproject.toml");
+        let pyproject = project.read_structured("pyproject.toml");
         for line in lists.lines().chain(texts(pyproject.pointer("/project/dependencies"))) {
             let is_end = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
             names.extend(line.trim().split(is_end).next().map(str::to_owned));
         }
-        let others = String::from_iter(read(OTHERS));
+        let others = String::from_iter(read(UNPARSED_MANIFESTS));
         for line in others.lines().filter(|line| !line.ends_with("// indirect")) {
             let is_gap = |c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c);
             names.extend(line.split(is_gap).map(str::to_owned));
@@ -73,7 +73,7 @@ impl Dependencies {
 
     /// Returns whether the project can use PostgreSQL or MySQL.
     pub(super) fn has_server_driver(&self) -> bool {
-        self.0.iter().any(|name| super::declared::has_word(name, &SERVER_DRIVERS))
+        self.0.iter().any(|name| super::declarations::has_word(name, &SERVER_DRIVERS))
     }
 }
 

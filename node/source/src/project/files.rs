@@ -13,7 +13,7 @@ const FILE_BYTES_MAX: u64 = 256 * 1024;
 const MATCHES_MAX: usize = 200;
 
 /// Directories that a `*` does not stand for, because they have the code of others, or tests.
-const FOREIGN: [&str; 6] = ["node_modules", "vendor", "venv", "env", "tests", "test"];
+const SKIPPED_DIRS: [&str; 6] = ["node_modules", "vendor", "venv", "env", "tests", "test"];
 
 /// Files at the top of an application.
 const MANIFESTS: [&str; 10] = [
@@ -34,65 +34,63 @@ const MANIFESTS: [&str; 10] = [
 pub(crate) struct Project(pub PathBuf, pub Option<String>);
 
 /// Returns whether a text can stand in a command of the shell as it is, and leads nowhere outside of the project.
-pub(super) fn is_plain(text: &str) -> bool {
+pub(super) fn is_shell_safe(text: &str) -> bool {
     text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./=:@ ".contains(c))
         && !text.contains("..")
 }
 
 /// Returns the text of a file, whichever line ends it has. `>` in Windows PowerShell writes UTF-16.
 fn decode(bytes: &[u8]) -> String {
-    let of_units = |unit: fn([u8; 2]) -> u16| {
+    let decode_utf16 = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks::<2>().0.iter().copied().map(unit);
         String::from_utf16_lossy(&Vec::from_iter(units))
     };
     let text = match bytes {
-        [0xff, 0xfe, ..] => of_units(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => of_units(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
     text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
 }
 
 impl Project {
-    pub(crate) fn alone(directory: &Path) -> Self {
+    pub(crate) fn standalone(directory: &Path) -> Self {
         Self(directory.to_owned(), None)
     }
 
     /// Returns the way to the top of the workspace.
-    pub(super) fn root(&self) -> String {
-        self.1
-            .as_ref()
-            .map_or(".".to_owned(), |it| Vec::from_iter(it.split('/').map(|_| "..")).join("/"))
+    pub(super) fn workspace_root(&self) -> String {
+        self.1.as_ref().map_or(".".to_owned(), |member| {
+            Vec::from_iter(member.split('/').map(|_| "..")).join("/")
+        })
     }
 
     /// Returns the existing paths that match any of the patterns, in the order of these. A slash stands for the top of the workspace.
     pub(crate) fn find(&self, patterns: &str) -> Vec<String> {
-        let of_pattern = |pattern: &str| {
+        let expand = |pattern: &str| {
             let pattern = match pattern.strip_prefix('/') {
-                Some(inner) if self.1.is_some() => &format!("{}/{inner}", self.root()),
+                Some(inner) if self.1.is_some() => &format!("{}/{inner}", self.workspace_root()),
                 inner => inner.unwrap_or(pattern),
             };
             pattern.split('/').fold(vec![PathBuf::new()], |parents, name| {
                 let below = |parent: &PathBuf| {
-                    Vec::from_iter(self.names(parent, name).iter().map(|it| parent.join(it)))
+                    Vec::from_iter(
+                        self.matching_names(parent, name).iter().map(|it| parent.join(it)),
+                    )
                 };
                 parents.iter().flat_map(below).take(MATCHES_MAX).collect()
             })
         };
-        patterns
-            .split_whitespace()
-            .flat_map(of_pattern)
-            .map(|it| it.display().to_string())
-            .collect()
+        patterns.split_whitespace().flat_map(expand).map(|it| it.display().to_string()).collect()
     }
 
     /// Returns whether git tracks a file.
-    pub(super) fn tracks(&self, path: &str) -> bool {
+    pub(super) fn is_tracked(&self, path: &str) -> bool {
         crate::git::is_tracked(&self.0, Path::new(path))
     }
 
     /// Returns the words of the project's name.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn name_words(&self) -> Vec<String> {
         let name = self.0.file_name().unwrap_or_default().to_string_lossy();
         name.split(|it: char| !it.is_ascii_alphanumeric())
             .filter(|it| it.len() > 2)
@@ -101,7 +99,7 @@ impl Project {
     }
 
     /// Returns whether a directory has a file that lists the packages of an application.
-    pub(super) fn has_application(&self, directory: &str) -> bool {
+    pub(super) fn has_manifest(&self, directory: &str) -> bool {
         MANIFESTS.iter().any(|it| self.0.join(directory).join(it).exists())
     }
 
@@ -112,16 +110,18 @@ impl Project {
             .split('/')
             .skip_while(|it| matches!(*it, "." | ".."))
             .take_while(|it| !it.contains(['*', '?', '[']));
-        let path = super::declared::joined(context, &Vec::from_iter(parts).join("/"));
-        path.is_some_and(|it| {
-            self.0.join(&it).exists() && (it.is_empty() || !crate::git::is_ignored(&self.0, &it))
+        let path = super::declarations::join_paths(context, &Vec::from_iter(parts).join("/"));
+        path.is_some_and(|relative| {
+            self.0.join(&relative).exists()
+                && (relative.is_empty() || !crate::git::is_ignored(&self.0, &relative))
         })
     }
 
     /// Returns whether a path is a file of the project, or has any. Hidden ones only keep an empty directory in git.
-    pub(super) fn has_own_files(&self, path: &str) -> bool {
-        let has_files = self.0.join(path).is_file() || !self.names(Path::new(path), "*").is_empty();
-        has_files && self.tracks(path)
+    pub(super) fn has_tracked_files(&self, path: &str) -> bool {
+        let has_files =
+            self.0.join(path).is_file() || !self.matching_names(Path::new(path), "*").is_empty();
+        has_files && self.is_tracked(path)
     }
 
     /// Returns the text of a file with its comments.
@@ -129,7 +129,7 @@ impl Project {
         let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
         let mut bytes = Vec::new();
         let read =
-            File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+            File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
         match read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
             true => Err(format!("it has more than {FILE_BYTES_MAX} bytes")),
             false => Ok(decode(&bytes)),
@@ -137,7 +137,7 @@ impl Project {
     }
 
     /// Returns the values of a file in JSON or TOML; `Null` if it is missing or cannot be read.
-    pub(crate) fn values(&self, path: &str) -> Value {
+    pub(crate) fn read_structured(&self, path: &str) -> Value {
         let text = self.read_whole(path).unwrap_or_default();
         match path.ends_with(".json") {
             true => serde_json::from_str(&text).unwrap_or_default(),
@@ -146,7 +146,7 @@ impl Project {
     }
 
     /// Returns the sorted names in a directory that match a pattern.
-    fn names(&self, directory: &Path, pattern: &str) -> Vec<String> {
+    fn matching_names(&self, directory: &Path, pattern: &str) -> Vec<String> {
         let directory = self.0.join(directory);
         let Some((start, end)) = pattern.split_once('*') else {
             return Vec::from_iter(directory.join(pattern).exists().then(|| pattern.to_owned()));
@@ -154,11 +154,11 @@ impl Project {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
         let mut names = Vec::from_iter(entries.filter_map(|it| it.file_name().into_string().ok()));
         names.retain(|name| {
-            let is_own = !name.starts_with(['.', '-'])
+            let is_project_file = !name.starts_with(['.', '-'])
                 && !name.starts_with("test_")
-                && !FOREIGN.contains(&name.as_str());
-            is_own
-                && is_plain(name)
+                && !SKIPPED_DIRS.contains(&name.as_str());
+            is_project_file
+                && is_shell_safe(name)
                 && !name.contains(' ')
                 && name.strip_prefix(start).is_some_and(|it| it.ends_with(end))
         });
@@ -175,12 +175,13 @@ impl Project {
         if !full.is_file() {
             return Ok(String::new());
         }
-        let read = File::open(&full).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+        let read =
+            File::open(&full).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let is_whole = read.map_err(|error| format!("{path} cannot be read: {error}"))?
             < FILE_BYTES_MAX as usize;
         let text = decode(&bytes);
         let text = text.as_str();
-        let fault = match path {
+        let syntax_error = match path {
             "package.json" | "composer.json" if is_whole => {
                 serde_json::from_str::<Value>(text).err().map(|it| it.to_string())
             }
@@ -189,8 +190,8 @@ impl Project {
             }
             _ => None,
         };
-        if let Some(fault) = fault {
-            return Err(format!("{path} cannot be read: {}", fault.trim_end()));
+        if let Some(syntax_error) = syntax_error {
+            return Err(format!("{path} cannot be read: {}", syntax_error.trim_end()));
         }
         // `#[` begins an attribute of Rust or PHP.
         let is_comment = |line: &str| {

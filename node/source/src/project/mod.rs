@@ -5,23 +5,23 @@
 //! * `frameworks/`: an entry for each kind; `knowledge`: their form; `recognition`: applies them to the project's `files`
 //! * `proposal`: the file; `findings`: what a person must know about it; [`setup`]: the commands for its group
 
-mod closed;
+mod catalog;
+mod closed_paths;
 mod data;
-mod declared;
+mod declarations;
 mod dependencies;
+mod detection;
 mod files;
-mod findings;
 mod image;
-mod knowledge;
-mod needs;
-mod preference;
+mod notes;
+mod overrides;
 mod proposal;
-mod recognition;
+mod requirements;
 pub mod setup;
 #[cfg(test)]
 mod tests;
 mod versions;
-mod web;
+mod web_command;
 mod workspace;
 
 use std::collections::BTreeMap;
@@ -32,24 +32,24 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::ServiceName;
 
 use crate::working_copy::WorkingCopy;
-use baton_api::exit::Failed;
-use baton_files::access::Access;
+use baton_api::exit::CommandError;
+use baton_files::access::FileAccess;
 use baton_files::runnable::SERVICE_FILE;
-use declared::Declared;
+use catalog::FrameworkCatalog;
+use declarations::Declarations;
+use detection::FrameworkDetector;
 pub(crate) use files::Project;
-use image::{Candidate, Fitness};
-use knowledge::Knowledge;
-pub use proposal::Proposal;
-use recognition::Recognition;
-pub(crate) use versions::is_in;
-use web::Web;
+use image::{DockerfileCandidate, Suitability};
+pub use proposal::ServiceProposal;
+pub(crate) use versions::satisfies_range;
+use web_command::WebCommand;
 
 /// Longest name that is made of a directory's name.
 const NAME_CHARS_MAX: usize = 30;
 
 /// Dockerfile that a proposal is to build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted<'a> {
+pub enum DockerfileChoice<'a> {
     /// The project's one for production, if it has any.
     Best,
     /// The one at this path in the project.
@@ -58,69 +58,76 @@ pub enum Wanted<'a> {
     Plain,
 }
 
-/// Looks at a project, and proposes its `baton.toml`. A person may have `named` its framework.
+/// Looks at a project, and proposes its `baton.toml`. A person may have `framework_name` its framework.
 ///
 /// # Errors
 /// The project is of no known kind, or has a file that cannot be read.
 pub fn propose(
     directory: &Path,
-    named: Option<&str>,
-    wanted: Wanted<'_>,
-) -> Result<Proposal, Failed> {
-    let refused = |why: String| Failed::refused(format!("{}: {why}", directory.display()));
+    framework_name: Option<&str>,
+    choice: DockerfileChoice<'_>,
+) -> Result<ServiceProposal, CommandError> {
+    let refused =
+        |reason: String| CommandError::refused(format!("{}: {reason}", directory.display()));
     let path = directory.canonicalize().map_err(|it| refused(it.to_string()))?;
-    let project = Project(path.clone(), workspace::place_of(&path));
-    let (declared, knowledge) =
-        (declared::all(&project), Knowledge::load().map_err(Failed::error)?);
-    let framework = match named {
+    let project = Project(path.clone(), workspace::member_path(&path));
+    let (declared, catalog) =
+        (declarations::read_all(&project), FrameworkCatalog::load().map_err(CommandError::error)?);
+    let framework = match framework_name {
         Some(name) => {
-            Ok(Some(named_framework(&project, &knowledge, &declared, name).map_err(refused)?))
+            Ok(Some(named_framework(&project, &catalog, &declared, name).map_err(refused)?))
         }
-        None => framework(&project, &knowledge, &declared),
+        None => detect_framework(&project, &catalog, &declared),
     };
-    let members = applications(&project, &knowledge);
+    let members = describe_members(&project, &catalog);
     // The scripts at the top of a workspace usually run those of its members.
-    let is_only_top = |it: &Proposal| members.is_some() && it.all.vague && named.is_none();
-    let framework = framework.map(|found| found.filter(|it| !is_only_top(it)));
-    let (mut candidates, mut passed) = (Vec::new(), Vec::new());
-    for path in image::find(&project) {
-        match Candidate::of(&project, &path, &declared) {
+    let is_workspace_script = |proposal: &ServiceProposal| {
+        members.is_some() && proposal.merged.vague && framework_name.is_none()
+    };
+    let framework = framework.map(|found| found.filter(|it| !is_workspace_script(it)));
+    let (mut candidates, mut skipped) = (Vec::new(), Vec::new());
+    for path in image::find_dockerfiles(&project) {
+        match DockerfileCandidate::read(&project, &path, &declared) {
             Ok(candidate) => candidates.push(candidate),
-            Err(why) => passed.push(format!("{path}, which cannot be read: {why}")),
+            Err(reason) => skipped.push(format!("{path}, which cannot be read: {reason}")),
         }
     }
-    candidates.sort_by_key(Candidate::rank);
-    let is_good = |it: &Candidate| match it.fitness {
-        Fitness::Fit => true,
-        Fitness::Doubtful(_) => matches!(framework, Ok(None)),
-        Fitness::Unfit(_) => false,
+    candidates.sort_by_key(DockerfileCandidate::rank);
+    let is_good = |candidate: &DockerfileCandidate| match candidate.suitability {
+        Suitability::Suitable => true,
+        Suitability::Doubtful(_) => matches!(framework, Ok(None)),
+        Suitability::Unsuitable(_) => false,
     };
-    let chosen = match wanted {
-        Wanted::Best if candidates.first().is_some_and(is_good) => Some(candidates.remove(0)),
-        Wanted::Best | Wanted::Plain => None,
-        Wanted::Named(path) => {
-            let inside = declared::joined("", path).filter(|_| !path.starts_with('/'));
+    let chosen = match choice {
+        DockerfileChoice::Best if candidates.first().is_some_and(is_good) => {
+            Some(candidates.remove(0))
+        }
+        DockerfileChoice::Best | DockerfileChoice::Plain => None,
+        DockerfileChoice::Named(path) => {
+            let inside = declarations::join_paths("", path).filter(|_| !path.starts_with('/'));
             let path = inside.ok_or_else(|| {
                 refused(format!("--dockerfile {path} is not a path inside the project"))
             })?;
             candidates.retain(|it| it.build.dockerfile != path);
             Some(
-                Candidate::of(&project, &path, &declared)
-                    .map_err(|why| refused(format!("{path}: {why}")))?,
+                DockerfileCandidate::read(&project, &path, &declared)
+                    .map_err(|reason| refused(format!("{path}: {reason}")))?,
             )
         }
     };
-    passed.extend(candidates.iter().map(|Candidate { build, fitness, .. }| match fitness {
-        Fitness::Fit => build.dockerfile.clone(),
-        Fitness::Doubtful(why) | Fitness::Unfit(why) => {
-            format!("{}, which {why}", build.dockerfile)
-        }
-    }));
-    let passed = (!passed.is_empty())
-        .then(|| format!("{}. To build one: baton new --dockerfile PATH", passed.join("; ")));
+    skipped.extend(candidates.iter().map(
+        |DockerfileCandidate { build, suitability: fitness, .. }| match fitness {
+            Suitability::Suitable => build.dockerfile.clone(),
+            Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) => {
+                format!("{}, which {reason}", build.dockerfile)
+            }
+        },
+    ));
+    let skipped = (!skipped.is_empty())
+        .then(|| format!("{}. To build one: baton new --dockerfile PATH", skipped.join("; ")));
     let mut proposal = match chosen {
         Some(chosen) => {
-            Proposal::for_image(&project, chosen, &declared, framework.unwrap_or_default())
+            ServiceProposal::for_image(&project, chosen, &declared, framework.unwrap_or_default())
         }
         None => {
             let mut proposal = framework.map_err(refused)?.ok_or_else(|| {
@@ -130,21 +137,21 @@ pub fn propose(
                 refused(format!(
                     "baton does not know how this project runs in production. Write its command as `web: …` into a Procfile, or name its framework with --framework. Or begin with: \
                      baton config example baton.toml >baton.toml{}",
-                    passed.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
+                    skipped.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
                 ))
             })?;
-            proposal.prefer(&project, &declared, &candidates);
-            proposal.find_data(&project, &declared, candidates.first());
+            proposal.apply_declarations(&project, &declared, &candidates);
+            proposal.add_data_dirs(&project, &declared, candidates.first());
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);
-            let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
+            let ignored = WorkingCopy::new(&project.0).and_then(|it| it.ignored());
             proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
-            proposal.close_denied(&project.0);
+            proposal.close_htaccess_paths(&project.0);
             proposal.choose_versions(&project, &candidates);
             if let Some(member) = &project.1 {
-                proposal.move_to_top(
+                proposal.rebase_on_workspace_root(
                     member,
-                    &project.root(),
+                    &project.workspace_root(),
                     project.find("/pnpm-lock.yaml").is_empty(),
                 );
             }
@@ -152,66 +159,72 @@ pub fn propose(
         }
     };
     let context = proposal.image.as_ref().and_then(|build| build.context.as_ref());
-    proposal.warn_of_sqlite(&Project::alone(&path.join(context.map_or("", String::as_str))));
-    proposal.unused.extend(passed);
-    proposal.unused.extend(members.map(|it| {
-        format!("the members {it} of this workspace. To deploy one by itself, run baton new there")
+    proposal.warn_of_sqlite(&Project::standalone(&path.join(context.map_or("", String::as_str))));
+    proposal.unused.extend(skipped);
+    proposal.unused.extend(members.map(|list| {
+        format!(
+            "the members {list} of this workspace. To deploy one by itself, run baton new there"
+        )
     }));
-    let own = project.0.file_name().and_then(|name| name_from(&name.to_string_lossy()));
-    proposal.service = own.unwrap_or_else(|| "web".to_owned());
+    let directory_name =
+        project.0.file_name().and_then(|name| sanitize_name(&name.to_string_lossy()));
+    proposal.service = directory_name.unwrap_or_else(|| "web".to_owned());
     Ok(proposal)
 }
 
 /// Returns the values of variables that a project declares for any kind of release.
-fn settings(declared: &[Declared]) -> BTreeMap<String, String> {
+fn declared_settings(declared: &[Declarations]) -> BTreeMap<String, String> {
     declared.iter().flat_map(|file| file.settings.clone()).collect_map()
 }
 
 /// Returns the proposal of the framework that fits. A command in the Procfile counts for more than a vague one.
-fn framework(
+fn detect_framework(
     project: &Project,
-    knowledge: &Knowledge,
-    declared: &[Declared],
-) -> Result<Option<Proposal>, String> {
-    let settings = settings(declared);
-    let found = Recognition::new(project, knowledge, &settings).of_any()?;
-    let web = Web::of(declared).filter(|web| web.obstacle(project).is_none());
-    let is_better = |web: &Web| {
-        found
-            .as_ref()
-            .is_none_or(|it| it.all.vague && !(web.is_start_script() && it.all.run.is_some()))
+    catalog: &FrameworkCatalog,
+    declared: &[Declarations],
+) -> Result<Option<ServiceProposal>, String> {
+    let settings = declared_settings(declared);
+    let found = FrameworkDetector::new(project, catalog, &settings).detect()?;
+    let web = WebCommand::from_declarations(declared).filter(|web| web.blocker(project).is_none());
+    let is_better = |web: &WebCommand| {
+        found.as_ref().is_none_or(|proposal| {
+            proposal.merged.vague && !(web.is_start_script() && proposal.merged.run.is_some())
+        })
     };
     match web.filter(is_better) {
-        Some(_) => Recognition::new(project, knowledge, &settings).of_procfile().map(Some),
+        Some(_) => {
+            FrameworkDetector::new(project, catalog, &settings).detect_from_procfile().map(Some)
+        }
         None => Ok(found),
     }
 }
 
 fn named_framework(
     project: &Project,
-    knowledge: &Knowledge,
-    declared: &[Declared],
+    catalog: &FrameworkCatalog,
+    declared: &[Declarations],
     name: &str,
-) -> Result<Proposal, String> {
-    Recognition::new(project, knowledge, &settings(declared)).of_named(&knowledge.named(name)?)
+) -> Result<ServiceProposal, String> {
+    FrameworkDetector::new(project, catalog, &declared_settings(declared))
+        .detect_among(&catalog.find_by_name(name)?)
 }
 
 /// Names the members of a workspace that baton knows how to run, each with its kind.
-fn applications(project: &Project, knowledge: &Knowledge) -> Option<String> {
+fn describe_members(project: &Project, catalog: &FrameworkCatalog) -> Option<String> {
     let known = workspace::members(project).into_iter().filter_map(|path| {
         let member = Project(project.0.join(&path), Some(path.clone()));
-        let found = Recognition::new(&member, knowledge, &BTreeMap::new()).of_any().ok()??;
+        let found = FrameworkDetector::new(&member, catalog, &BTreeMap::new()).detect().ok()??;
         // A library has a script to build, too.
-        let is_library = found.all.vague
-            && found.all.kind == Some(knowledge::Kind::Files)
-            && !found.all.unknown.is_empty();
-        Some(format!("{path} ({})", found.all.name.filter(|_| !is_library)?))
+        let is_library = found.merged.vague
+            && found.merged.kind == Some(catalog::ProposalKind::Files)
+            && !found.merged.unknown.is_empty();
+        Some(format!("{path} ({})", found.merged.name.filter(|_| !is_library)?))
     });
     known.reduce(|all, next| format!("{all}, {next}"))
 }
 
 /// Returns the name for a service, a worker or a task that is most like a text.
-fn name_from(text: &str) -> Option<String> {
+fn sanitize_name(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
     let name: String = words.collect::<Vec<_>>().join("-").chars().take(NAME_CHARS_MAX).collect();
@@ -222,16 +235,17 @@ fn name_from(text: &str) -> Option<String> {
 ///
 /// # Errors
 /// The project has a `baton.toml` already, or it cannot be written.
-pub fn write(directory: &Path, proposal: &Proposal) -> Result<PathBuf, Failed> {
+pub fn write(directory: &Path, proposal: &ServiceProposal) -> Result<PathBuf, CommandError> {
     let path = directory.join(SERVICE_FILE);
-    let written =
-        Access::Public.new_file(&path).and_then(|mut it| it.write_all(proposal.text().as_bytes()));
+    let written = FileAccess::Public
+        .create_new_file(&path)
+        .and_then(|mut it| it.write_all(proposal.to_toml().as_bytes()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => Failed::refused(format!(
+        std::io::ErrorKind::AlreadyExists => CommandError::refused(format!(
             "{} exists, and stays as it is. To see the proposal: baton new --dry-run",
             path.display()
         )),
-        _ => Failed::error(format!("{}: {error}", path.display())),
+        _ => CommandError::error(format!("{}: {error}", path.display())),
     })?;
     Ok(path)
 }

@@ -7,15 +7,15 @@ use baton_spec::runtime::RuntimeTool;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
-use super::declared::Build;
-use super::knowledge::{Kind, Rule};
+use super::catalog::{FrameworkRule, ProposalKind};
+use super::declarations::DeclaredBuild;
 
 /// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
 const ALWAYS_EXCLUDED: [&str; 7] =
     [".env", ".env.*", "*.log", "/.github/", "/.idea/", "/.vscode/", ".DS_Store"];
 
 /// Patterns of what builds usually make, whatever the framework is.
-const USUAL_RESULTS: [&str; 8] =
+const COMMON_BUILD_OUTPUTS: [&str; 8] =
     ["dist", "build", "out", "generated", "vendor", "node_modules", "/public/*/", "/static/*/"];
 
 /// Paths that git ignores and that `exclude` names. More would bury the rest of the file.
@@ -23,14 +23,14 @@ const IGNORED_MAX: usize = 100;
 
 /// Proposed `baton.toml`.
 #[derive(Debug, Default)]
-pub struct Proposal {
+pub struct ServiceProposal {
     /// Name of the service.
     pub service: String,
     /// Values of all rules that have applied.
-    pub(super) all: Rule,
-    pub(super) parts: Vec<String>,
+    pub(super) merged: FrameworkRule,
+    pub(super) features: Vec<String>,
     /// Build of the image, for a Dockerfile.
-    pub(super) image: Option<Build>,
+    pub(super) image: Option<DeclaredBuild>,
     /// Version of each tool.
     pub(super) versions: BTreeMap<RuntimeTool, String>,
     /// Way to the top of the workspace, for a member.
@@ -40,28 +40,28 @@ pub struct Proposal {
     /// Variables that the project names, and that the file does not set.
     pub variables: BTreeSet<String>,
     /// Variables that are to get a random value.
-    pub(super) random: BTreeSet<String>,
+    pub(super) random_variables: BTreeSet<String>,
     /// Variables in which each worker differs from the service.
     pub(super) worker_env: BTreeMap<String, BTreeMap<String, String>>,
     /// Whether the entry point of the image ignores its arguments.
     pub(super) bypasses_entrypoint: bool,
 }
 
-pub(super) fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
+pub(super) fn toml_array<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
     value(words.into_iter().map(|word| word.as_ref().to_owned()).collect::<Array>())
 }
 
-pub(super) fn pairs(all: &BTreeMap<String, String>) -> Item {
+pub(super) fn toml_inline_table(all: &BTreeMap<String, String>) -> Item {
     value(
         all.iter().map(|(name, text)| (name.as_str(), Value::from(text))).collect::<InlineTable>(),
     )
 }
 
 /// Returns a table without the keys that have no value, or an empty one.
-pub(super) fn table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
-    let is_empty = |it: &Item| {
-        it.as_array().is_some_and(Array::is_empty)
-            || it.as_inline_table().is_some_and(InlineTable::is_empty)
+pub(super) fn toml_table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
+    let is_empty = |item: &Item| {
+        item.as_array().is_some_and(Array::is_empty)
+            || item.as_inline_table().is_some_and(InlineTable::is_empty)
     };
     let mut table = Table::new();
     for (key, item) in keys {
@@ -78,20 +78,20 @@ fn is_scheduler(command: &str) -> bool {
         || has(&["clockwork", "clock.py", "rqscheduler", "resque:scheduler", "schedule:work"])
 }
 
-pub(super) fn matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
+pub(super) fn gitignore_matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new("");
     patterns.into_iter().for_each(|it| _ = builder.add_line(None, it));
     builder.build().unwrap_or_else(|_| Gitignore::empty())
 }
 
-impl Proposal {
+impl ServiceProposal {
     /// Adds the values of a rule, whose texts `fill` completes.
-    pub(super) fn take(
+    pub(super) fn merge_rule(
         &mut self,
-        rule: &Rule,
+        rule: &FrameworkRule,
         fill: impl Fn(&str) -> Result<String, String>,
     ) -> Result<(), String> {
-        let all = &mut self.all;
+        let all = &mut self.merged;
         for (to, from) in [
             (&mut all.name, &rule.name),
             (&mut all.output, &rule.output),
@@ -153,13 +153,13 @@ impl Proposal {
         all.grpc |= rule.grpc;
         all.statuses.extend(&rule.statuses);
         all.vague |= rule.vague;
-        self.parts.extend(rule.with.clone());
+        self.features.extend(rule.with.clone());
         Ok(())
     }
 
     /// Excludes the paths that git ignores, each with whether it is a directory, apart from the results of the build.
     pub(super) fn exclude_ignored(&mut self, ignored: &[(PathBuf, bool)]) {
-        let all = &self.all;
+        let all = &self.merged;
         // `exclude` applies to the output, all of which is a result.
         if all.output.is_some() {
             return;
@@ -167,40 +167,42 @@ impl Proposal {
         let results = Vec::from_iter(
             all.results.iter().cloned().chain(all.assets.iter().map(|it| format!("/{it}"))),
         );
-        let usual = USUAL_RESULTS.map(str::to_owned).into_iter().filter(|_| !all.build.is_empty());
+        let usual =
+            COMMON_BUILD_OUTPUTS.map(str::to_owned).into_iter().filter(|_| !all.build.is_empty());
         let results = Vec::from_iter(results.into_iter().chain(usual));
-        let settled =
-            matcher(results.iter().chain(&self.excluded()).chain([&"__pycache__".to_owned()]));
-        let left = ignored.iter().filter_map(|(path, is_directory)| {
+        let covered = gitignore_matcher(
+            results.iter().chain(&self.excluded()).chain([&"__pycache__".to_owned()]),
+        );
+        let patterns = ignored.iter().filter_map(|(path, is_directory)| {
             let name = format!("/{}{}", path.to_str()?, if *is_directory { "/" } else { "" });
-            let is_settled = settled.matched_path_or_any_parents(path, *is_directory).is_ignore();
+            let is_covered = covered.matched_path_or_any_parents(path, *is_directory).is_ignore();
             let has_result = *is_directory && results.iter().any(|it| it.starts_with(&name));
             let escape = |c: char| "\\*?[]{} ".contains(c).then_some('\\').into_iter().chain([c]);
             // A release that has the directory of `persist` needs no second tree on each server.
             let stays_empty =
                 *is_directory && all.build.contains(&format!("mkdir -p {}", path.display()));
-            (!is_settled && !has_result && !name.contains(char::is_control)).then(|| {
+            (!is_covered && !has_result && !name.contains(char::is_control)).then(|| {
                 name.chars().flat_map(escape).chain(stays_empty.then_some('*')).collect::<String>()
             })
         });
-        let mut left = Vec::from_iter(left);
-        if left.len() > IGNORED_MAX {
-            self.all.warns.push(format!("git ignores {} paths, and exclude has only the first {IGNORED_MAX}. Add patterns for the others", left.len()));
-            left.truncate(IGNORED_MAX);
+        let mut patterns = Vec::from_iter(patterns);
+        if patterns.len() > IGNORED_MAX {
+            self.merged.warns.push(format!("git ignores {} paths, and exclude has only the first {IGNORED_MAX}. Add patterns for the others", patterns.len()));
+            patterns.truncate(IGNORED_MAX);
         }
-        if !left.is_empty() {
-            self.all.assumes.push(format!(
+        if !patterns.is_empty() {
+            self.merged.assumes.push(format!(
                 "the release needs none of these paths, which git ignores: {}. Take a result of the build out of exclude, and put a \
                  file with settings into persist",
-                left.join(", ")
+                patterns.join(", ")
             ));
-            self.all.exclude.extend(left);
+            self.merged.exclude.extend(patterns);
         }
     }
 
     pub(super) fn excluded(&self) -> Vec<String> {
         // This keeps them on the laptop. What the image gets is the matter of `.dockerignore`.
-        if self.kind() == Kind::Image {
+        if self.kind() == ProposalKind::Image {
             return ALWAYS_EXCLUDED
                 .into_iter()
                 .filter(|it| it.starts_with(".env"))
@@ -210,37 +212,40 @@ impl Proposal {
         let usual = ALWAYS_EXCLUDED
             .map(str::to_owned)
             .into_iter()
-            .filter(|it| !self.all.releases.contains(it));
+            .filter(|it| !self.merged.releases.contains(it));
         // A pattern for the top of the sources would hit something else in the output.
-        let own =
-            self.all.exclude.iter().filter(|it| self.all.output.is_none() || !it.starts_with('/'));
-        usual.chain(own.cloned()).collect()
+        let custom = self
+            .merged
+            .exclude
+            .iter()
+            .filter(|pattern| self.merged.output.is_none() || !pattern.starts_with('/'));
+        usual.chain(custom.cloned()).collect()
     }
 
-    pub(super) fn kind(&self) -> Kind {
-        self.all.kind.unwrap_or_default()
+    pub(super) fn kind(&self) -> ProposalKind {
+        self.merged.kind.unwrap_or_default()
     }
 
     /// Returns whether the release is a site without any program.
     pub(super) fn is_static(&self) -> bool {
-        self.kind() == Kind::Files && self.all.user.is_none()
+        self.kind() == ProposalKind::Files && self.merged.user.is_none()
     }
 
     /// Returns the kind of the project, for people, such as `Django with migrations`.
-    pub fn found(&self) -> String {
-        let name = self.all.name.as_deref().unwrap_or_default();
-        if self.parts.is_empty() {
+    pub fn description(&self) -> String {
+        let name = self.merged.name.as_deref().unwrap_or_default();
+        if self.features.is_empty() {
             name.to_owned()
         } else {
-            format!("{name} with {}", self.parts.join(", "))
+            format!("{name} with {}", self.features.join(", "))
         }
     }
 
-    fn ready(&self) -> Table {
-        let all = &self.all;
+    fn ready_table(&self) -> Table {
+        let all = &self.merged;
         let mut ready = match all.grpc {
-            true => table([("grpc", Some(value("127.0.0.1:${port}")))]),
-            false => table([
+            true => toml_table([("grpc", Some(value("127.0.0.1:${port}")))]),
+            false => toml_table([
                 (
                     "http",
                     Some(value(format!(
@@ -253,7 +258,7 @@ impl Proposal {
                     all.probe.is_none().then(|| value(Array::from_iter(all.statuses.clone()))),
                 ),
                 ("host", all.host.as_ref().map(value)),
-                ("headers", Some(pairs(&all.headers))),
+                ("headers", Some(toml_inline_table(&all.headers))),
             ]),
         };
         all.interval.as_ref().map(|it| ready.insert("interval", value(it)));
@@ -262,8 +267,8 @@ impl Proposal {
     }
 
     /// Returns the keys of `[ready]` in one line.
-    pub fn probe(&self) -> String {
-        Vec::from_iter(self.ready().to_string().lines()).join(", ")
+    pub fn probe_summary(&self) -> String {
+        Vec::from_iter(self.ready_table().to_string().lines()).join(", ")
     }
 
     /// Returns the path of the Dockerfile that is built, if any.
@@ -272,36 +277,36 @@ impl Proposal {
     }
 
     /// Returns the text of the file.
-    pub fn text(&self) -> String {
-        let all = &self.all;
-        let words = |command: &String| list(shlex::split(command).unwrap_or_default());
+    pub fn to_toml(&self) -> String {
+        let all = &self.merged;
+        let words = |command: &String| toml_array(shlex::split(command).unwrap_or_default());
         type Keys<'a> = Vec<(&'a str, Option<Item>)>;
         let commands = |named: &BTreeMap<String, String>,
                         keys: &dyn Fn(&str, &str) -> Keys<'static>| {
             let entry = |(name, command): (&String, &String)| {
                 let first = [("name", Some(value(name))), ("command", Some(words(command)))];
-                table(first.into_iter().chain(keys(name, command)))
+                toml_table(first.into_iter().chain(keys(name, command)))
             };
             (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
         };
-        let env = ("env", Some(pairs(&all.env)));
-        let run = table([("command", all.run.as_ref().map(words)), env.clone()]);
+        let env = ("env", Some(toml_inline_table(&all.env)));
+        let run = toml_table([("command", all.run.as_ref().map(words)), env.clone()]);
         let beside_image =
-            (self.kind() == Kind::Image && !run.is_empty()).then(|| run.clone().into());
+            (self.kind() == ProposalKind::Image && !run.is_empty()).then(|| run.clone().into());
         let (section, service) = match self.kind() {
-            Kind::Process => ("run", run),
-            Kind::Files => (
+            ProposalKind::Process => ("run", run),
+            ProposalKind::Files => (
                 "files",
-                table([
+                toml_table([
                     ("root", all.root.as_ref().map(value)),
-                    ("closed", Some(list(&all.closed))),
+                    ("closed", Some(toml_array(&all.closed))),
                     ("fallback", all.fallback.as_ref().map(value)),
                     env,
                 ]),
             ),
-            Kind::Image => (
+            ProposalKind::Image => (
                 "container",
-                table([
+                toml_table([
                     (
                         "port",
                         all.port
@@ -316,40 +321,44 @@ impl Proposal {
         let installs = |step: &&str| all.install.iter().any(|it| step.starts_with(it.as_str()));
         let (install, steps): (Vec<_>, Vec<_>) =
             all.build.iter().map(String::as_str).partition(installs);
-        let script =
-            |steps: &[&str]| (!steps.is_empty()).then(|| list(["sh", "-c", &steps.join(" && ")]));
+        let script = |steps: &[&str]| {
+            (!steps.is_empty()).then(|| toml_array(["sh", "-c", &steps.join(" && ")]))
+        };
         let build = match &self.image {
-            Some(Build { dockerfile, context, target, args }) => table([
+            Some(DeclaredBuild { dockerfile, context, target, args }) => toml_table([
                 ("dockerfile", Some(value(dockerfile))),
                 ("context", context.as_ref().map(value)),
                 ("target", target.as_ref().map(value)),
                 (
                     "args",
-                    Some(list(
+                    Some(toml_array(
                         args.iter()
                             .filter_map(|(name, it)| Some(format!("{name}={}", it.as_ref()?))),
                     )),
                 ),
             ]),
-            None => table([
+            None => toml_table([
                 ("install", script(&install)),
-                ("install_from", Some(list(all.install_from.iter().flat_map(|it| it.split(' '))))),
+                (
+                    "install_from",
+                    Some(toml_array(all.install_from.iter().flat_map(|it| it.split(' ')))),
+                ),
                 ("command", script(&steps)),
                 ("output", all.output.as_ref().filter(|_| !all.build.is_empty()).map(value)),
-                ("packages", Some(list(&all.build_packages))),
+                ("packages", Some(toml_array(&all.build_packages))),
                 ("root", self.root.as_ref().map(value)),
             ]),
         };
         let names =
             Vec::from_iter(self.versions.iter().map(|(tool, version)| (tool.name(), version)));
         let versions = names.iter().map(|(name, version)| (name.as_str(), Some(value(*version))));
-        let runtime = table(versions.chain([("packages", Some(list(&all.packages)))]));
+        let runtime = toml_table(versions.chain([("packages", Some(toml_array(&all.packages)))]));
         // `[ready]` comes last, so that a person can add its keys at the end.
-        let file = table([
+        let file = toml_table([
             ("service", Some(value(&self.service))),
-            ("exclude", Some(list(self.excluded()))),
-            ("assets", Some(list(&all.assets))),
-            ("writable", Some(list(&all.writable))),
+            ("exclude", Some(toml_array(self.excluded()))),
+            ("assets", Some(toml_array(&all.assets))),
+            ("writable", Some(toml_array(&all.writable))),
             (section, Some(service.into())),
             ("run", beside_image),
             ("runtime", (!runtime.is_empty()).then(|| runtime.into())),
@@ -364,11 +373,11 @@ impl Proposal {
                 "worker",
                 commands(&all.workers, &|name, command| {
                     let once = ("once", is_scheduler(command).then(|| value(true)));
-                    vec![once, ("env", self.worker_env.get(name).map(pairs))]
+                    vec![once, ("env", self.worker_env.get(name).map(toml_inline_table))]
                 }),
             ),
             ("job", commands(&all.jobs, &|_, _| vec![("schedule", Some(value("* * * * *")))])),
-            ("ready", Some(self.ready().into())),
+            ("ready", Some(self.ready_table().into())),
         ]);
         format!(
             "# `baton config example baton.toml` explains every key.\n{}{}",

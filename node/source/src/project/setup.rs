@@ -8,37 +8,37 @@ use baton_base::collect::CollectTree as _;
 use baton_mesh::trust::certificate::MemberRole;
 use toml_edit::value;
 
-use super::declared::has_word;
-use super::knowledge::Kind;
-use super::proposal::{Proposal, list, pairs, table};
+use super::catalog::ProposalKind;
+use super::declarations::has_word;
+use super::proposal::{ServiceProposal, toml_array, toml_inline_table, toml_table};
 
 /// File with the variables for production.
 pub(super) const VARIABLES_FILE: &str = ".env.production";
 
 /// Word that a person replaces by the domain.
-pub const DOMAIN: &str = "DOMAIN";
+pub const DOMAIN_PLACEHOLDER: &str = "DOMAIN";
 
 /// First port that is proposed.
 const FIRST_PORT: u16 = 8000;
 
 /// Facts about a mesh.
 #[derive(Debug, Default)]
-pub struct Mesh {
+pub struct MeshOverview {
     /// Servers, the one on which commands run first.
     pub nodes: Vec<NodeView>,
     /// Groups.
     pub groups: Vec<GroupView>,
     /// Ports at which programs listen on the first server.
-    pub listening: BTreeSet<u16>,
+    pub listening_ports: BTreeSet<u16>,
     /// Words that run a command as root on each server, such as `ssh -t dev@web1 sudo`.
-    pub as_root: BTreeMap<String, String>,
+    pub root_prefixes: BTreeMap<String, String>,
     /// Global options that each command needs, each with a space before it.
     pub options: String,
 }
 
 /// Way from a proposal to its first deployment.
 #[derive(Debug, Default)]
-pub struct Setup {
+pub struct SetupPlan {
     /// Commands that come before the deployment; none if a person must put a file on each server, such as `wp-config.php`.
     pub commands: Vec<String>,
     /// Whether the mesh has a group for the service already.
@@ -53,7 +53,7 @@ pub struct Setup {
     pub(super) reasons: Vec<String>,
 }
 
-impl Mesh {
+impl MeshOverview {
     /// Returns whether a group has this name, or runs a service of this name.
     pub fn has_name(&self, name: &str) -> bool {
         self.groups.iter().any(|group| group.name == name || group.service.as_deref() == Some(name))
@@ -61,12 +61,13 @@ impl Mesh {
 
     /// Returns the groups that run a service, or that were made for it.
     fn groups_of(&self, service: &str) -> Vec<&GroupView> {
-        let is_own = |group: &&GroupView| group.service.as_ref().unwrap_or(&group.name) == service;
-        self.groups.iter().filter(is_own).collect()
+        let is_match =
+            |group: &&GroupView| group.service.as_ref().unwrap_or(&group.name) == service;
+        self.groups.iter().filter(is_match).collect()
     }
 
     /// Returns the servers that can run a service, apart from those that only balance or build.
-    fn servers(&self) -> Vec<&str> {
+    fn candidate_servers(&self) -> Vec<&str> {
         let has_other_work = |node: &NodeView| {
             let is_named = |group: &GroupView| {
                 group.watchers.contains(&node.name)
@@ -74,14 +75,15 @@ impl Mesh {
             };
             node.groups.is_empty() && self.groups.iter().any(is_named)
         };
-        let members = self.nodes.iter().filter(|it| it.role != MemberRole::Witness && it.connected);
+        let members =
+            self.nodes.iter().filter(|node| node.role != MemberRole::Witness && node.connected);
         let (others, free): (Vec<_>, Vec<_>) = members.partition(|node| has_other_work(node));
         let chosen = if free.is_empty() { others } else { free };
         chosen.into_iter().map(|node| node.name.as_str()).collect()
     }
 
     /// Returns the options for what stands in front of the servers: that of the other groups, or else a witness, or else the first server.
-    fn front(&self, first: &str) -> String {
+    fn balancer_options(&self, first: &str) -> String {
         let settings = || self.groups.iter().map(|group| &group.settings);
         let with_site = settings().filter(|settings| settings.has_balancer_site());
         let named = with_site.chain(settings()).map(|it| &it.balancers).find(|it| !it.is_empty());
@@ -95,19 +97,20 @@ impl Mesh {
                 self.free_port(FIRST_PORT + 1000)
             );
         }
-        let witness = self.nodes.iter().find(|it| it.role == MemberRole::Witness && it.connected);
+        let witness =
+            self.nodes.iter().find(|node| node.role == MemberRole::Witness && node.connected);
         let balancers = match named {
             Some(named) => Vec::from_iter(named.iter().map(String::as_str)).join(","),
             None => witness.map_or(first, |node| &node.name).to_owned(),
         };
-        format!("--balancer {balancers} --domain {DOMAIN}")
+        format!("--balancer {balancers} --domain {DOMAIN_PLACEHOLDER}")
     }
 
     fn is_taken(&self, port: u16) -> bool {
         let mut settings = self.groups.iter().map(|group| &group.settings);
-        self.listening.contains(&port)
-            || settings.any(|it| {
-                [it.port, it.second_port, it.behind.as_ref().map(|it| it.port)]
+        self.listening_ports.contains(&port)
+            || settings.any(|group| {
+                [group.port, group.second_port, group.behind.as_ref().map(|it| it.port)]
                     .contains(&Some(port))
             })
     }
@@ -125,36 +128,40 @@ pub fn free_name(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
     [name.to_owned()].into_iter().chain(further).find(|it| !is_taken(it)).unwrap_or_default()
 }
 
-impl Proposal {
+impl ServiceProposal {
     /// Returns the commands for the project in a `directory`. A mesh without servers leaves their names to the person.
-    pub fn setup(&self, directory: &Path, mesh: &Mesh) -> Setup {
+    pub fn setup(&self, directory: &Path, mesh: &MeshOverview) -> SetupPlan {
         let (mut setup, service, baton) =
-            (Setup::default(), &self.service, format!("baton{}", mesh.options));
-        let own = mesh.groups_of(service);
-        let group = own
+            (SetupPlan::default(), &self.service, format!("baton{}", mesh.options));
+        let existing_groups = mesh.groups_of(service);
+        let group = existing_groups
             .first()
             .map_or_else(|| free_name(service, |name| mesh.has_name(name)), |it| it.name.clone());
-        let fixed = self.all.port.as_deref().filter(|_| self.kind() == Kind::Process);
-        let fixed = fixed.and_then(|port| port.parse().ok());
-        let port = fixed.unwrap_or_else(|| mesh.free_port(FIRST_PORT));
-        setup.has_group = !own.is_empty();
+        let fixed_port =
+            self.merged.port.as_deref().filter(|_| self.kind() == ProposalKind::Process);
+        let fixed_port = fixed_port.and_then(|port| port.parse().ok());
+        let port = fixed_port.unwrap_or_else(|| mesh.free_port(FIRST_PORT));
+        setup.has_group = !existing_groups.is_empty();
         setup.node_toml = self.node_toml(&group, port);
-        setup.deploy =
-            format!("{baton} deploy -g {}", if own.len() > 1 { "GROUP" } else { &group });
+        setup.deploy = format!(
+            "{baton} deploy -g {}",
+            if existing_groups.len() > 1 { "GROUP" } else { &group }
+        );
         if setup.has_group {
-            let names = Vec::from_iter(own.iter().map(|group| group.name.as_str())).join(", ");
+            let names =
+                Vec::from_iter(existing_groups.iter().map(|group| group.name.as_str())).join(", ");
             setup.warnings.push(format!(
                 "the mesh has a group for the service {service} already: {names}. If that is another project, change `service` in baton.toml, and run: baton new --dry-run"
             ));
         }
         let Some(persist) = self.persist_option() else { return setup };
-        let mut servers = mesh.servers();
+        let mut servers = mesh.candidate_servers();
         if setup.has_group {
             servers.retain(|name| {
                 mesh.nodes.iter().any(|node| node.name == *name && node.groups.contains(&group))
             });
         } else {
-            if fixed.is_some_and(|port| mesh.is_taken(port)) {
+            if fixed_port.is_some_and(|port| mesh.is_taken(port)) {
                 setup.warnings.push(format!("another program has port {port}, at which the service always listens. Let it read the variable PORT"));
             }
             servers.truncate(if self.keeps_files() { 1 } else { usize::MAX });
@@ -164,19 +171,24 @@ impl Proposal {
                 [] => "SERVER,…".to_owned(),
                 names => names.join(","),
             };
-            let has_slots = is_alone && self.kind() != Kind::Files && fixed.is_none();
+            let has_slots = is_alone && self.kind() != ProposalKind::Files && fixed_port.is_none();
             let second = has_slots.then(|| format!(" --second-port {}", port + 1));
             setup.commands.push(format!(
                 "{baton} group create {group}{} --servers {names} --port {port}{}{persist} {}",
                 self.kind_option(),
                 second.unwrap_or_default(),
-                mesh.front(servers.first().unwrap_or(&"SERVER"))
+                mesh.balancer_options(servers.first().unwrap_or(&"SERVER"))
             ));
-            setup.reasons.extend(is_alone.then(|| self.on_one_server(&group, has_slots)).flatten());
+            setup
+                .reasons
+                .extend(is_alone.then(|| self.single_server_note(&group, has_slots)).flatten());
         }
-        setup.commands.extend(self.installations(mesh, &servers));
+        setup.commands.extend(self.install_commands(mesh, &servers));
         // A new value would end all sessions of a service that runs.
-        let random = self.random.iter().filter(|_| own.iter().all(|group| group.version.is_none()));
+        let random = self
+            .random_variables
+            .iter()
+            .filter(|_| existing_groups.iter().all(|group| group.version.is_none()));
         setup.commands.extend(random.map(|name| {
             format!("printf %s \"$(openssl rand -hex 32)\" | {baton} env set {name} -g {group}")
         }));
@@ -194,18 +206,18 @@ impl Proposal {
     }
 
     /// Returns the paths of `persist` with data that users would miss on another server.
-    fn data(&self) -> Vec<&str> {
-        let paths = self.all.persist.iter().map(String::as_str);
+    fn data_paths(&self) -> Vec<&str> {
+        let paths = self.merged.persist.iter().map(String::as_str);
         paths.filter(|path| !has_word(path, &["log", "logs", "env", "php"])).collect()
     }
 
     fn keeps_files(&self) -> bool {
-        self.all.keeps_files || !self.data().is_empty()
+        self.merged.keeps_files || !self.data_paths().is_empty()
     }
 
     /// Explains a group of one server.
-    fn on_one_server(&self, group: &str, has_slots: bool) -> Option<String> {
-        let paths = Some(self.data().join(", ")).filter(|paths| !paths.is_empty());
+    fn single_server_note(&self, group: &str, has_slots: bool) -> Option<String> {
+        let paths = Some(self.data_paths().join(", ")).filter(|paths| !paths.is_empty());
         let reason = self.keeps_files().then(|| {
             format!(
                 "the application keeps files{}, and each server would have its own, so the group gets one server",
@@ -214,7 +226,7 @@ impl Proposal {
         });
         let downtime = format!("baton group set {group} --allow-downtime");
         let update = match (self.kind(), has_slots) {
-            (Kind::Files, _) => None,
+            (ProposalKind::Files, _) => None,
             (_, true) if self.keeps_files() => Some(format!(
                 "with --second-port, an update briefly runs two instances, which share the files. If the application cannot do that, leave the option out, and run: {downtime}"
             )),
@@ -229,39 +241,41 @@ impl Proposal {
     }
 
     fn kind_option(&self) -> &'static str {
-        match (self.kind(), &self.all.user) {
-            (Kind::Process, _) => "",
-            (Kind::Files, None) => " --kind static",
-            (Kind::Files, Some(_)) => " --kind php",
-            (Kind::Image, _) => " --kind docker",
+        match (self.kind(), &self.merged.user) {
+            (ProposalKind::Process, _) => "",
+            (ProposalKind::Files, None) => " --kind static",
+            (ProposalKind::Files, Some(_)) => " --kind php",
+            (ProposalKind::Image, _) => " --kind docker",
         }
     }
 
     /// Returns the option `--persist` with its space; `None` if only `node.toml` can describe the group.
     fn persist_option(&self) -> Option<String> {
-        let is_process = self.kind() == Kind::Process;
+        let is_process = self.kind() == ProposalKind::Process;
         // PHP gets the group's variables, and then needs no such file.
-        let paths = self.all.persist.iter().filter(|path| is_process || !path.starts_with(".env"));
+        let paths =
+            self.merged.persist.iter().filter(|path| is_process || !path.starts_with(".env"));
         let paths = Vec::from_iter(paths.map(String::as_str));
         let is_plain = |path: &&str| {
-            path.chars().all(|it| it.is_ascii_alphanumeric() || "._-/".contains(it))
+            path.chars()
+                .all(|character| character.is_ascii_alphanumeric() || "._-/".contains(character))
                 && !path.ends_with(".php")
         };
-        (paths.iter().all(is_plain) && !(is_process && self.all.user.is_some())).then(
-            || match paths.is_empty() {
+        (paths.iter().all(is_plain) && !(is_process && self.merged.user.is_some())).then(|| {
+            match paths.is_empty() {
                 true => String::new(),
                 false => format!(" --persist {}", paths.join(",")),
-            },
-        )
+            }
+        })
     }
 
     /// Returns the commands that install the system's packages. The first server of the mesh builds, if it runs the group.
-    fn installations(&self, mesh: &Mesh, servers: &[&str]) -> Vec<String> {
-        let all = &self.all;
+    fn install_commands(&self, mesh: &MeshOverview, servers: &[&str]) -> Vec<String> {
+        let all = &self.merged;
         let lines = servers.iter().enumerate().filter_map(|(number, server)| {
-            let of_build = all.build_packages.iter().chain(&all.build_tools).filter(|_| number == 0);
-            let packages = all.packages.iter().chain(of_build).map(String::as_str).collect_set();
-            let as_root = mesh.as_root.get(*server).filter(|_| !packages.is_empty())?;
+            let build_packages = all.build_packages.iter().chain(&all.build_tools).filter(|_| number == 0);
+            let packages = all.packages.iter().chain(build_packages).map(String::as_str).collect_set();
+            let as_root = mesh.root_prefixes.get(*server).filter(|_| !packages.is_empty())?;
             Some(format!(
                 "{as_root} apt-get -qq update && {as_root} apt-get -qq install --no-install-recommends {}",
                 Vec::from_iter(packages).join(" ")
@@ -272,20 +286,23 @@ impl Proposal {
 
     /// Returns the lines for the `node.toml` of each server.
     fn node_toml(&self, group: &str, port: u16) -> String {
-        let (all, service) = (&self.all, &self.service);
+        let (all, service) = (&self.merged, &self.service);
         let (port, parent) =
-            if self.kind() == Kind::Files { (80, "/var/www") } else { (port, "/srv") };
-        let is_image = self.kind() == Kind::Image;
-        let keys = table([
-            ("vars", Some(pairs(&BTreeMap::from([("port".to_owned(), port.to_string())])))),
+            if self.kind() == ProposalKind::Files { (80, "/var/www") } else { (port, "/srv") };
+        let is_image = self.kind() == ProposalKind::Image;
+        let keys = toml_table([
+            (
+                "vars",
+                Some(toml_inline_table(&BTreeMap::from([("port".to_owned(), port.to_string())]))),
+            ),
             ("directory", (!is_image).then(|| value(format!("{parent}/{service}")))),
-            ("persist", (!is_image).then(|| list(&all.persist))),
+            ("persist", (!is_image).then(|| toml_array(&all.persist))),
             ("user", all.user.as_ref().map(value)),
         ]);
         let secrets = all
             .secrets
             .as_ref()
-            .map(|it| format!("env_file = \"/etc/{service}.env\" # with {it}\n"));
+            .map(|description| format!("env_file = \"/etc/{service}.env\" # with {description}\n"));
         let engine = if is_image {
             format!(
                 "[groups.{group}.container]\nengine = \"docker\"\n[builds]\n{group} = \"docker\"\n"

@@ -1,11 +1,11 @@
 mod data;
-mod declared;
+mod declarations;
 mod runtimes;
 mod setups;
 
 use baton_spec::service::{ReadinessProbe, ServiceFile, parse};
 
-use super::knowledge::{Condition, Rule};
+use super::catalog::{Condition, FrameworkRule};
 use super::*;
 
 fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
@@ -19,9 +19,9 @@ fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Returns the proposal for a project with these files, and its file as baton reads it.
-fn proposed(files: &[(&str, &str)]) -> (Proposal, ServiceFile) {
+fn propose_for(files: &[(&str, &str)]) -> (ServiceProposal, ServiceFile) {
     let (_root, directory) = project(files);
-    let proposal = propose(&directory, None, Wanted::Best).unwrap();
+    let proposal = propose(&directory, None, DockerfileChoice::Best).unwrap();
     let path = write(&directory, &proposal).unwrap();
     assert!(write(&directory, &proposal).unwrap_err().message.contains("stays as it is"));
     let file = parse(&std::fs::read_to_string(path).unwrap()).unwrap();
@@ -31,8 +31,8 @@ fn proposed(files: &[(&str, &str)]) -> (Proposal, ServiceFile) {
 }
 
 /// Returns the commands for a proposal, without a mesh.
-fn setup(proposal: &Proposal) -> setup::Setup {
-    proposal.setup(Path::new("/nowhere"), &setup::Mesh::default())
+fn setup(proposal: &ServiceProposal) -> setup::SetupPlan {
+    proposal.setup(Path::new("/nowhere"), &setup::MeshOverview::default())
 }
 
 const MANAGE: (&str, &str) =
@@ -40,22 +40,22 @@ const MANAGE: (&str, &str) =
 
 #[test]
 fn each_entry_has_valid_patterns_and_uses_entries_that_exist() {
-    fn check(rule: &Rule, all: &Knowledge) {
+    fn check(rule: &FrameworkRule, all: &FrameworkCatalog) {
         for condition in &rule.when {
             if let Condition::Search(search) = condition {
-                search.has.iter().for_each(|it| _ = recognition::pattern(it).unwrap());
+                search.has.iter().for_each(|it| _ = detection::multiline_regex(it).unwrap());
             }
         }
         assert!(rule.uses.iter().all(|it| all.shared.contains_key(it)), "{:?}", rule.uses);
         rule.first.iter().chain(&rule.also).for_each(|it| check(it, all));
     }
-    let all = Knowledge::load().unwrap();
+    let all = FrameworkCatalog::load().unwrap();
     all.frameworks.iter().chain(all.shared.values()).for_each(|it| check(it, &all));
 }
 
 #[test]
-fn django_is_probed_at_its_health_check_under_an_allowed_name() {
-    let (proposal, file) = proposed(&[
+fn django_probe_uses_its_health_check_and_an_allowed_host() {
+    let (proposal, file) = propose_for(&[
         MANAGE,
         (
             "mysite/settings.py",
@@ -65,10 +65,10 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
         ("mysite/celery.py", ""),
         ("package.json", "{,}"),
     ]);
-    assert_eq!(proposal.found(), "Django with migrations, Celery, static files");
+    assert_eq!(proposal.description(), "Django with migrations, Celery, static files");
     assert!(setup(&proposal).node_toml.contains("persist = [\"db.sqlite3\"]"));
     assert_eq!(
-        proposal.probe(),
+        proposal.probe_summary(),
         "http = \"http://127.0.0.1:${port}/healthz/\", host = \"shop.example\""
     );
     let spec = file.spec.unwrap();
@@ -78,8 +78,8 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
 }
 
 #[test]
-fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual() {
-    let (proposal, file) = proposed(&[
+fn django_with_settings_from_the_environment_is_not_mistaken_for_mkdocs() {
+    let (proposal, file) = propose_for(&[
         ("manage.py", "from django.core.management import execute_from_command_line"),
         (
             "diary/settings/base.py",
@@ -88,8 +88,8 @@ fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual()
         ("diary/settings/production.example.py", "SECRET_KEY = ''"),
         ("mkdocs.yml", "site_name: Diary"),
     ]);
-    assert_eq!(proposal.found(), "Django with migrations, static files");
-    assert!(proposal.text().contains("DJANGO_SETTINGS_MODULE = \"diary.settings.base\""));
+    assert_eq!(proposal.description(), "Django with migrations, static files");
+    assert!(proposal.to_toml().contains("DJANGO_SETTINGS_MODULE = \"diary.settings.base\""));
     assert!(
         format!("{:?}", file.build)
             .contains(" DIARY_SECRET_KEY=build venv/bin/python manage.py collectstatic")
@@ -97,7 +97,7 @@ fn django_whose_settings_come_from_the_environment_is_not_taken_for_its_manual()
 }
 
 #[test]
-fn static_files_that_git_has_are_not_collected_again() {
+fn tracked_static_files_are_not_collected_again() {
     let project = tempfile::tempdir().unwrap();
     let collects_after = |script: &str| {
         assert!(
@@ -108,7 +108,10 @@ fn static_files_that_git_has_are_not_collected_again() {
                 .unwrap()
                 .success()
         );
-        propose(project.path(), None, Wanted::Best).unwrap().text().contains("collectstatic")
+        propose(project.path(), None, DockerfileChoice::Best)
+            .unwrap()
+            .to_toml()
+            .contains("collectstatic")
     };
     std::fs::write(project.path().join(MANAGE.0), MANAGE.1).unwrap();
     assert!(collects_after(
@@ -118,8 +121,8 @@ fn static_files_that_git_has_are_not_collected_again() {
 }
 
 #[test]
-fn django_is_judged_by_its_settings_for_production_alone() {
-    let (proposal, _) = proposed(&[
+fn django_warnings_use_only_the_production_settings() {
+    let (proposal, _) = propose_for(&[
         ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'mysite.settings.dev')"),
         ("mysite/settings/dev.py", "DEBUG = True\nSECRET_KEY = 'x'\nALLOWED_HOSTS = ['*']"),
         ("mysite/settings/production.py", "DEBUG = False"),
@@ -133,22 +136,25 @@ fn django_is_judged_by_its_settings_for_production_alone() {
     );
     assert!(
         setup(&proposal).node_toml.contains("env_file")
-            && proposal.text().contains("mysite.settings.production")
+            && proposal.to_toml().contains("mysite.settings.production")
     );
 }
 
 #[test]
-fn only_literal_hosts_and_real_routes_count_and_the_rest_is_named_as_unknown() {
-    let (proposal, _) =
-        proposed(&[MANAGE, ("mysite/settings.py", "ALLOWED_HOSTS = [os.environ['DJANGO_HOST']]")]);
+fn probe_uses_only_literal_hosts_and_real_routes() {
+    let (proposal, _) = propose_for(&[
+        MANAGE,
+        ("mysite/settings.py", "ALLOWED_HOSTS = [os.environ['DJANGO_HOST']]"),
+    ]);
     assert!(
-        !proposal.probe().contains("host") && proposal.text().contains("Assumed: ALLOWED_HOSTS")
+        !proposal.probe_summary().contains("host")
+            && proposal.to_toml().contains("Assumed: ALLOWED_HOSTS")
     );
-    let (proposal, _) = proposed(&[
+    let (proposal, _) = propose_for(&[
         ("package.json", "{}"),
         ("server.js", "redis.on('ready', go); redis.get('up'); app.listen(port)"),
     ]);
-    assert_eq!(proposal.probe(), "http = \"http://127.0.0.1:${port}/\"");
+    assert_eq!(proposal.probe_summary(), "http = \"http://127.0.0.1:${port}/\"");
     assert!(
         ["its port", "a health check"].iter().all(|it| proposal.unknown().concat().contains(it))
     );
@@ -309,19 +315,22 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
         (&[("Dockerfile", "FROM nginx\ncopy . /www\n"), ("index.html", "")], "a Dockerfile|||/"),
         (&[("index.html", "")], "a static site|||/"),
     ];
-    for (files, wanted) in kinds {
-        let (proposal, file) = proposed(files);
-        let [kind, command, output, path] = wanted.split('|').collect::<Vec<_>>()[..] else {
+    for (files, expected) in kinds {
+        let (proposal, file) = propose_for(files);
+        let [kind, command, output, path] = expected.split('|').collect::<Vec<_>>()[..] else {
             panic!()
         };
-        let (spec, text) = (file.spec.unwrap(), proposal.text());
+        let (spec, text) = (file.spec.unwrap(), proposal.to_toml());
         let probe = match path {
             "" => ReadinessProbe::Grpc("127.0.0.1:${port}".to_owned()),
             path => ReadinessProbe::Http(format!("http://127.0.0.1:${{port}}{path}")),
         };
-        assert_eq!((proposal.found().as_str(), &spec.ready.probe), (kind, &probe));
-        let words = spec.run.command.join(" ");
-        assert!(words.ends_with(command) && words.is_empty() == command.is_empty(), "{text}");
+        assert_eq!((proposal.description().as_str(), &spec.ready.probe), (kind, &probe));
+        let command_line = spec.run.command.join(" ");
+        assert!(
+            command_line.ends_with(command) && command_line.is_empty() == command.is_empty(),
+            "{text}"
+        );
         assert_eq!(
             file.build.as_ref().and_then(|it| it.output()).map_or("", |it| it.as_str()),
             output
@@ -332,8 +341,8 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
 }
 
 #[test]
-fn what_git_ignores_is_excluded_unless_the_build_makes_it() {
-    let (_, file) = proposed(&[
+fn ignored_paths_are_excluded_unless_they_are_build_output() {
+    let (_, file) = propose_for(&[
         ("package.json", r#"{"scripts": {"start": "node dist/server.js"}}"#),
         (".gitignore", "*.pem\nnode_modules\ndist\nnotes/\n*.log"),
         ("config/tls [1].pem", ""),
@@ -351,7 +360,7 @@ fn what_git_ignores_is_excluded_unless_the_build_makes_it() {
 
 #[test]
 fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
-    let (_, file) = proposed(&[
+    let (_, file) = propose_for(&[
         (".gitignore", "wp-*"),
         ("wp-login.php", ""),
         ("wp-admin/a.php", ""),
@@ -366,7 +375,7 @@ fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
 }
 
 #[test]
-fn wordpress_releases_its_settings_only_if_git_has_them_and_the_password_is_a_variable() {
+fn wp_config_is_released_only_if_tracked_and_without_a_literal_password() {
     let variable = "<?php define( 'DB_PASSWORD', getenv('DB_PASSWORD') );";
     for (settings, script, is_released) in [
         (variable, "git init -q; git add .", true),
@@ -378,43 +387,46 @@ fn wordpress_releases_its_settings_only_if_git_has_them_and_the_password_is_a_va
         let (_root, directory) = project(&[("wp-login.php", ""), ("wp-config.php", settings)]);
         let mut shell = std::process::Command::new("sh");
         assert!(shell.args(["-ec", script]).current_dir(&directory).status().unwrap().success());
-        let proposal = propose(&directory, None, Wanted::Best).unwrap();
+        let proposal = propose(&directory, None, DockerfileChoice::Best).unwrap();
         write(&directory, &proposal).unwrap();
-        let excluded = baton_files::exclusions::Exclusions::of(&directory).unwrap();
-        assert_eq!(!excluded.covers_file("wp-config.php".as_ref()), is_released, "{script}");
-        assert!(excluded.covers_file("wp-config.php.bak".as_ref()));
+        let excluded = baton_files::exclusions::Exclusions::load(&directory).unwrap();
+        assert_eq!(!excluded.excludes_file("wp-config.php".as_ref()), is_released, "{script}");
+        assert!(excluded.excludes_file("wp-config.php.bak".as_ref()));
         let commands = setup(&proposal).commands.concat();
         assert_eq!(commands.contains("--persist wp-content/uploads "), is_released, "{commands}");
     }
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named_with_the_reason() {
+fn invalid_manifest_is_reported_with_the_reason() {
     let (_root, directory) =
         project(&[("package.json", "{\n\"scripts\": {},\n}"), ("index.html", "")]);
-    let refusal = propose(&directory, None, Wanted::Best).unwrap_err().message;
-    assert!(refusal.contains("package.json cannot be read: trailing comma at line 3"), "{refusal}");
+    let rejection = propose(&directory, None, DockerfileChoice::Best).unwrap_err().message;
+    assert!(
+        rejection.contains("package.json cannot be read: trailing comma at line 3"),
+        "{rejection}"
+    );
 }
 
 #[test]
-fn no_name_in_a_project_becomes_a_command_of_the_shell() {
+fn file_names_cannot_inject_shell_commands() {
     let (proposal, _) =
-        proposed(&[("go.mod", ""), ("cmd/a;reboot/main.go", ""), ("cmd/b c/main.go", "")]);
-    assert!(proposal.text().contains("go build -o dist/server .\""), "{}", proposal.text());
+        propose_for(&[("go.mod", ""), ("cmd/a;reboot/main.go", ""), ("cmd/b c/main.go", "")]);
+    assert!(proposal.to_toml().contains("go build -o dist/server .\""), "{}", proposal.to_toml());
 }
 
 #[test]
-fn the_advice_imports_no_values_for_development() {
+fn suggested_import_uses_the_production_env_file() {
     let (proposal, _) =
-        proposed(&[("artisan", ""), ("public/index.php", ""), (".env", "APP_DEBUG=true")]);
+        propose_for(&[("artisan", ""), ("public/index.php", ""), (".env", "APP_DEBUG=true")]);
     let import = setup(&proposal).commands.pop().unwrap();
     assert!(import.contains("env import") && import.ends_with("<.env.production"), "{import}");
-    assert!(proposal.findings(&setup(&proposal)).concat().contains("values for production"));
+    assert!(proposal.notes(&setup(&proposal)).concat().contains("values for production"));
 }
 
 #[test]
-fn django_with_computed_names_is_known_by_its_dependencies_and_its_uploads_are_named() {
-    let (proposal, file) = proposed(&[
+fn django_with_computed_settings_is_detected_and_media_root_is_reported() {
+    let (proposal, file) = propose_for(&[
         ("manage.py", "from cms.utils import start\nstart()"),
         ("requirements.txt", "Django>=4.2 ; python_version > '3'"),
         ("cms/wsgi.py", ""),
@@ -428,23 +440,24 @@ fn django_with_computed_names_is_known_by_its_dependencies_and_its_uploads_are_n
 }
 
 #[test]
-fn a_named_framework_counts_in_any_spelling_whatever_the_files_show() {
+fn framework_option_accepts_any_spelling_and_overrides_detection() {
     let (_root, directory) = project(&[("package.json", "{}"), ("index.html", "")]);
-    let found =
-        |name| propose(&directory, Some(name), Wanted::Best).map_err(|failed| failed.message);
+    let found = |name| {
+        propose(&directory, Some(name), DockerfileChoice::Best).map_err(|failed| failed.message)
+    };
     for name in ["nextjs", " Next.js", "next"] {
         let proposal = found(name).unwrap();
-        assert!(proposal.text().contains("next/dist/bin/next"));
+        assert!(proposal.to_toml().contains("next/dist/bin/next"));
         assert!(proposal.warnings().concat().contains("does not look like Next.js"));
     }
-    assert!(found("flask").unwrap().text().contains("app:app"));
+    assert!(found("flask").unwrap().to_toml().contains("app:app"));
     assert!(found("static").unwrap().warnings().is_empty());
     assert!(found("djngo").unwrap_err().contains("django, "));
     assert!(found("rust").unwrap_err().contains("Cargo.toml"));
 }
 
 #[test]
-fn a_sqlite_driver_gets_the_first_warning_also_beside_a_dockerfile() {
+fn sqlite_warning_comes_first_even_with_a_dockerfile() {
     let image = ("Dockerfile", "FROM debian\nCOPY . .\nCMD ./start");
     for (files, driver) in [
         (
@@ -471,28 +484,27 @@ fn a_sqlite_driver_gets_the_first_warning_also_beside_a_dockerfile() {
             "sqlx/sqlite",
         ),
     ] {
-        let (proposal, _) = proposed(files);
-        let first = proposal.findings(&setup(&proposal)).remove(0);
+        let (proposal, _) = propose_for(files);
+        let first = proposal.notes(&setup(&proposal)).remove(0);
         assert!(first.contains(&format!("SQLite driver, {driver}.")), "{first}");
         assert!(setup(&proposal).commands[0].contains("--second-port"));
     }
-    let (indirect, _) = proposed(&[("go.mod", "require modernc.org/sqlite v1.3.0 // indirect")]);
+    let (indirect, _) = propose_for(&[("go.mod", "require modernc.org/sqlite v1.3.0 // indirect")]);
     assert!(indirect.warnings().is_empty());
 }
 
 #[test]
-fn stock_sentences_are_comments_and_the_list_has_only_what_the_project_shows() {
+fn generic_notes_become_comments_and_specific_ones_are_listed() {
     let plain =
         [("package.json", r#"{"scripts": {"start": "node a.js"}}"#), ("a.js", "app.listen(PORT)")];
-    let (proposal, _) = proposed(&plain);
-    assert_eq!(proposal.findings(&setup(&proposal)), [""; 0]);
-    assert!(proposal.text().contains("# baton does not know a health check"));
+    let (proposal, _) = propose_for(&plain);
+    assert_eq!(proposal.notes(&setup(&proposal)), [""; 0]);
+    assert!(proposal.to_toml().contains("# baton does not know a health check"));
     let more = [("database/migrations/1_users.ts", ""), ("render.yaml", "")];
-    let (proposal, _) = proposed(&[plain, more].concat());
-    let findings = proposal.findings(&setup(&proposal));
+    let (proposal, _) = propose_for(&[plain, more].concat());
+    let notes = proposal.notes(&setup(&proposal));
     assert!(
-        findings[0].contains("database/migrations")
-            && findings[1].starts_with("not used: render.yaml"),
-        "{findings:?}"
+        notes[0].contains("database/migrations") && notes[1].starts_with("not used: render.yaml"),
+        "{notes:?}"
     );
 }

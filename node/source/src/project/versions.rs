@@ -4,12 +4,12 @@ use baton_base::text::shorten;
 use baton_spec::runtime::RuntimeTool;
 use serde_json::Value;
 
+use super::detection::multiline_regex;
 use super::files::Project;
-use super::recognition::pattern;
 
 /// Way in which a file states a version or a range.
 #[derive(Clone, Copy)]
-enum Form {
+enum VersionFormat {
     /// The first word of the file.
     Word,
     /// The value at a path in JSON or TOML.
@@ -25,50 +25,60 @@ enum Form {
 }
 
 /// Files, and their form.
-type Place = (&'static str, Form);
+type VersionSource = (&'static str, VersionFormat);
 
-const MANAGERS: [Place; 2] = [
-    (".tool-versions", Form::ToolVersions),
-    ("mise.toml .mise.toml .config/mise.toml", Form::Mise),
+const VERSION_MANAGERS: [VersionSource; 2] = [
+    (".tool-versions", VersionFormat::ToolVersions),
+    ("mise.toml .mise.toml .config/mise.toml", VersionFormat::Mise),
 ];
-const NODE: [Place; 3] = [
-    (".nvmrc .node-version", Form::Word),
-    ("package.json", Form::Key("/volta/node")),
-    ("package.json", Form::Key("/engines/node")),
+const NODE: [VersionSource; 3] = [
+    (".nvmrc .node-version", VersionFormat::Word),
+    ("package.json", VersionFormat::Key("/volta/node")),
+    ("package.json", VersionFormat::Key("/engines/node")),
 ];
-const PYTHON: [Place; 6] = [
-    (".python-version runtime.txt", Form::Word),
-    ("pyproject.toml", Form::Key("/project/requires-python")),
-    ("pyproject.toml", Form::Key("/tool/poetry/dependencies/python")),
-    ("setup.cfg setup.py", Form::Pattern(r#"^\s*python_requires\s*=\s*["']?([<>=~\d][^"'\n]*)"#)),
-    ("Pipfile", Form::Key("/requires/python_full_version")),
-    ("Pipfile", Form::Key("/requires/python_version")),
+const PYTHON: [VersionSource; 6] = [
+    (".python-version runtime.txt", VersionFormat::Word),
+    ("pyproject.toml", VersionFormat::Key("/project/requires-python")),
+    ("pyproject.toml", VersionFormat::Key("/tool/poetry/dependencies/python")),
+    (
+        "setup.cfg setup.py",
+        VersionFormat::Pattern(r#"^\s*python_requires\s*=\s*["']?([<>=~\d][^"'\n]*)"#),
+    ),
+    ("Pipfile", VersionFormat::Key("/requires/python_full_version")),
+    ("Pipfile", VersionFormat::Key("/requires/python_version")),
 ];
-const RUBY: [Place; 2] =
-    [("Gemfile", Form::Pattern(r#"^ruby[ \t]*\(?["']([^"'\n]+)"#)), (".ruby-version", Form::Word)];
-const JAVA: [Place; 4] = [
-    (".java-version", Form::Word),
-    (".sdkmanrc system.properties", Form::Pattern(r"^(?:java|java\.runtime\.version) *= *(\S+)")),
+const RUBY: [VersionSource; 2] = [
+    ("Gemfile", VersionFormat::Pattern(r#"^ruby[ \t]*\(?["']([^"'\n]+)"#)),
+    (".ruby-version", VersionFormat::Word),
+];
+const JAVA: [VersionSource; 4] = [
+    (".java-version", VersionFormat::Word),
+    (
+        ".sdkmanrc system.properties",
+        VersionFormat::Pattern(r"^(?:java|java\.runtime\.version) *= *(\S+)"),
+    ),
     (
         "pom.xml",
-        Form::Pattern(
+        VersionFormat::Pattern(
             r"<(?:java\.version|maven\.compiler\.(?:release|target|source))>(?:1\.)?(\d+)",
         ),
     ),
     (
         "build.gradle build.gradle.kts",
-        Form::Pattern(
+        VersionFormat::Pattern(
             r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|sourceCompatibility\s*=\s*(?:JavaVersion\.VERSION_|["'])?)(?:1[._])?(\d+)"#,
         ),
     ),
 ];
-const GO: [Place; 2] = [
-    ("go.mod", Form::Pattern(r"^toolchain go([\d.]+)")),
-    ("go.mod", Form::Pattern(r"^go ([\d.]+)")),
+const GO: [VersionSource; 2] = [
+    ("go.mod", VersionFormat::Pattern(r"^toolchain go([\d.]+)")),
+    ("go.mod", VersionFormat::Pattern(r"^go ([\d.]+)")),
 ];
-const PNPM: [Place; 2] =
-    [("package.json", Form::PackageManager), ("package.json", Form::Key("/engines/pnpm"))];
-const YARN: [Place; 1] = [("package.json", Form::PackageManager)];
+const PNPM: [VersionSource; 2] = [
+    ("package.json", VersionFormat::PackageManager),
+    ("package.json", VersionFormat::Key("/engines/pnpm")),
+];
+const YARN: [VersionSource; 1] = [("package.json", VersionFormat::PackageManager)];
 
 /// Names of the lines of Node.js with long-term support (nodejs/Release, `CODENAMES.md`).
 const CODENAMES: [(&str, &str); 9] = [
@@ -84,9 +94,9 @@ const CODENAMES: [(&str, &str); 9] = [
 ];
 
 /// Characters of a declaration that a message quotes.
-const QUOTED_MAX: usize = 40;
+const QUOTE_LEN_MAX: usize = 40;
 
-impl Form {
+impl VersionFormat {
     /// Returns what a file says about the tool with these `names`.
     fn read(self, project: &Project, path: &str, names: &[&str]) -> Option<String> {
         let text = || project.read(path).ok();
@@ -95,9 +105,9 @@ impl Form {
                 .split(|c: char| c.is_whitespace() || c == '#')
                 .find(|word| !word.is_empty())?
                 .to_owned(),
-            Self::Key(key) => version_of(project.values(path).pointer(key)?)?,
+            Self::Key(key) => version_of(project.read_structured(path).pointer(key)?)?,
             Self::PackageManager => {
-                let file = project.values(path);
+                let file = project.read_structured(path);
                 let (name, version) = file.get("packageManager")?.as_str()?.split_once('@')?;
                 names.contains(&name).then(|| version.split('+').next())??.to_owned()
             }
@@ -106,11 +116,11 @@ impl Form {
                 names.contains(&words.next()?).then(|| words.next())?.map(str::to_owned)
             })?,
             Self::Mise => {
-                let file = project.values(path);
+                let file = project.read_structured(path);
                 names.iter().find_map(|name| version_of(file.get("tools")?.get(name)?))?
             }
-            Self::Pattern(wanted) => {
-                pattern(wanted).ok()?.captures(&text()?)?.get(1)?.as_str().to_owned()
+            Self::Pattern(regex) => {
+                multiline_regex(regex).ok()?.captures(&text()?)?.get(1)?.as_str().to_owned()
             }
         };
         Some(found.trim().to_owned()).filter(|found| !found.is_empty())
@@ -128,7 +138,7 @@ fn version_of(value: &Value) -> Option<String> {
 }
 
 /// Returns the version or the range that a declaration means; `None` for one such as `system` or `pypy3.10`.
-fn meaning(tool: RuntimeTool, declared: &str) -> Option<String> {
+fn normalize(tool: RuntimeTool, declared: &str) -> Option<String> {
     let text = declared.to_ascii_lowercase();
     if let Some(line) = text.strip_prefix("lts").filter(|_| tool == RuntimeTool::Node) {
         return match line.trim_start_matches(['/', '-']) {
@@ -149,12 +159,14 @@ fn meaning(tool: RuntimeTool, declared: &str) -> Option<String> {
         RuntimeTool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
         _ => format!("(?:v|{}-|prefix:)?", tool.name()),
     };
-    let found = pattern(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
+    let found = multiline_regex(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
     Some(found.get(1)?.as_str().to_owned())
 }
 
 /// Returns what baton knows of a tool: its places, its names for managers and as an image, and the versions for a range, the usual one first.
-fn knowledge(tool: RuntimeTool) -> (&'static [Place], &'static str, &'static [&'static str]) {
+fn tool_info(
+    tool: RuntimeTool,
+) -> (&'static [VersionSource], &'static str, &'static [&'static str]) {
     match tool {
         RuntimeTool::Node => (&NODE, "node|nodejs", &["24", "22", "26", "20", "18", "16"]),
         RuntimeTool::Python => {
@@ -175,37 +187,37 @@ fn numbers(version: &str) -> Vec<u32> {
 }
 
 /// Returns whether the newest release that begins with `version` is in a range of npm, pip, Poetry, Bundler or Composer.
-pub(crate) fn is_in(version: &str, range: &str) -> bool {
-    let Ok(comparison) = pattern(r"(>=|<=|~>|~=|!=|==|[<>^~=])?\s*v?(\d[\d.]*)") else {
+pub(crate) fn satisfies_range(version: &str, range: &str) -> bool {
+    let Ok(comparison) = multiline_regex(r"(>=|<=|~>|~=|!=|==|[<>^~=])?\s*v?(\d[\d.]*)") else {
         return false;
     };
-    let own = Vec::from_iter(numbers(version).into_iter().chain([u32::MAX]));
+    let newest = Vec::from_iter(numbers(version).into_iter().chain([u32::MAX]));
     range.split('|').filter(|all| !all.is_empty()).any(|all| {
         comparison.captures_iter(&all.replace(" - ", " <=")).all(|found| {
-            let (sign, bound) = (
+            let (operator, bound) = (
                 found.get(1).map_or("=", |it| it.as_str()),
                 numbers(found.get(2).map_or("", |it| it.as_str())),
             );
-            let shares = |count: usize| {
-                own.iter().zip(&bound).take(count.min(own.len() - 1)).all(|(a, b)| a == b)
+            let shares_prefix = |count: usize| {
+                newest.iter().zip(&bound).take(count.min(newest.len() - 1)).all(|(a, b)| a == b)
             };
-            match sign {
-                "=" if all.contains(" - ") => own >= bound,
-                ">=" | ">" => own >= bound,
-                "<" => own < bound,
-                "<=" => own < bound || shares(bound.len()),
-                "!=" => bound.len() > 2 || !shares(bound.len()),
-                "^" => own >= bound && shares(1),
-                "~" => own >= bound && shares(2),
-                "~>" | "~=" => own >= bound && shares(bound.len().max(2) - 1),
-                _ => shares(bound.len()),
+            match operator {
+                "=" if all.contains(" - ") => newest >= bound,
+                ">=" | ">" => newest >= bound,
+                "<" => newest < bound,
+                "<=" => newest < bound || shares_prefix(bound.len()),
+                "!=" => bound.len() > 2 || !shares_prefix(bound.len()),
+                "^" => newest >= bound && shares_prefix(1),
+                "~" => newest >= bound && shares_prefix(2),
+                "~>" | "~=" => newest >= bound && shares_prefix(bound.len().max(2) - 1),
+                _ => shares_prefix(bound.len()),
             }
         })
     })
 }
 
 /// Version for `[runtime]`.
-pub(super) struct Choice {
+pub(super) struct VersionChoice {
     pub version: String,
     /// Declaration that it follows, if any.
     pub source: Option<String>,
@@ -214,32 +226,32 @@ pub(super) struct Choice {
 }
 
 /// Chooses the version of a tool. `images` are those of the project's Dockerfiles.
-pub(super) fn of(project: &Project, tool: RuntimeTool, images: &[&str]) -> Choice {
-    let (places, names, usual) = knowledge(tool);
-    let (first, others) = places.split_at(places.len().min(1));
+pub(super) fn choose(project: &Project, tool: RuntimeTool, images: &[&str]) -> VersionChoice {
+    let (sources, names, usual) = tool_info(tool);
+    let (first, others) = sources.split_at(sources.len().min(1));
     let (mut found, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
-    for (files, form) in first.iter().chain(&MANAGERS).chain(others) {
+    for (files, form) in first.iter().chain(&VERSION_MANAGERS).chain(others) {
         // A member of a workspace has what its top declares.
         let paths = files.split(' ').flat_map(|it| [it.to_owned(), format!("/{it}")]);
         for path in paths.flat_map(|it| project.find(&it)) {
             let Some(declared) = form.read(project, &path, &spellings) else { continue };
-            let source = format!("{} in {path}", shorten(&declared, QUOTED_MAX));
-            let entry = (meaning(tool, &declared), source);
+            let source = format!("{} in {path}", shorten(&declared, QUOTE_LEN_MAX));
+            let entry = (normalize(tool, &declared), source);
             found.extend((!found.contains(&entry)).then_some(entry));
         }
     }
-    let of_image = || {
-        let wanted = pattern(&format!(r"(?:^|/)(?:{names}):(\d[\d.]*)"))
+    let from_image = || {
+        let regex = multiline_regex(&format!(r"(?:^|/)(?:{names}):(\d[\d.]*)"))
             .ok()
             .filter(|_| !names.is_empty())?;
-        let version = images.iter().find_map(|it| wanted.captures(it)?.get(1))?.as_str();
+        let version = images.iter().find_map(|it| regex.captures(it)?.get(1))?.as_str();
         Some((version.to_owned(), format!("{version} in the Dockerfile")))
     };
     let readable = found.iter().find_map(|(range, source)| Some((range.clone()?, source.clone())));
-    let (version, source) = match readable.or_else(of_image) {
-        Some((range, source)) => (within(project, tool, &range), Some(source)),
+    let (version, source) = match readable.or_else(from_image) {
+        Some((range, source)) => (resolve_range(project, tool, &range), Some(source)),
         None => {
-            let default = of_lock_file(project, tool).or(usual.first().copied());
+            let default = version_from_lock_file(project, tool).or(usual.first().copied());
             (default.unwrap_or("latest").to_owned(), None)
         }
     };
@@ -248,45 +260,48 @@ pub(super) fn of(project: &Project, tool: RuntimeTool, images: &[&str]) -> Choic
         None => {
             Some(format!("{source}, which is no version of {} that baton can install", tool.name()))
         }
-        Some(range) if is_in(&version, &range) => None,
+        Some(range) if satisfies_range(&version, &range) => None,
         Some(_) => Some(format!("{source}, because [runtime] has {} {version}", tool.name())),
     });
-    Choice { unused: unused.collect(), version, source }
+    VersionChoice { unused: unused.collect(), version, source }
 }
 
 /// Returns the version for `[runtime]` that follows a version or a range.
-fn within(project: &Project, tool: RuntimeTool, declared: &str) -> String {
-    let usual = knowledge(tool).2;
+fn resolve_range(project: &Project, tool: RuntimeTool, declared: &str) -> String {
+    let usual = tool_info(tool).2;
     let default = usual.first().copied().unwrap_or("latest");
-    let is_one = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
+    let is_exact = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
     // Bundler and the package managers insist on their exact version. Otherwise any patch will do, as not each is available.
-    let is_pinned =
-        project.read("Gemfile").is_ok_and(|it| it.lines().any(|it| it.starts_with("ruby")));
-    let kept = match tool {
-        RuntimeTool::Pnpm | RuntimeTool::Yarn if is_one => 3,
-        RuntimeTool::Ruby if is_one && is_pinned => 3,
+    let is_pinned = project
+        .read("Gemfile")
+        .is_ok_and(|gemfile| gemfile.lines().any(|it| it.starts_with("ruby")));
+    let precision = match tool {
+        RuntimeTool::Pnpm | RuntimeTool::Yarn if is_exact => 3,
+        RuntimeTool::Ruby if is_exact && is_pinned => 3,
         RuntimeTool::Node | RuntimeTool::Java | RuntimeTool::Pnpm => 1,
         _ => 2,
     };
-    let least = numbers(
+    let lower_bound = numbers(
         declared
             .trim_start_matches(|it: char| !it.is_ascii_digit())
             .split(|it: char| !it.is_ascii_digit() && it != '.')
             .next()
             .unwrap_or_default(),
     );
-    let least = Vec::from_iter(least.iter().take(kept).map(u32::to_string)).join(".");
-    let fitting = usual
-        .iter()
-        .find(|it| (!is_one || (kept == 2 && !least.contains('.'))) && is_in(it, declared));
+    let lower_bound =
+        Vec::from_iter(lower_bound.iter().take(precision).map(u32::to_string)).join(".");
+    let fitting = usual.iter().find(|version| {
+        (!is_exact || (precision == 2 && !lower_bound.contains('.')))
+            && satisfies_range(version, declared)
+    });
     fitting.map_or_else(
-        || if least.is_empty() { default.to_owned() } else { least },
+        || if lower_bound.is_empty() { default.to_owned() } else { lower_bound },
         |it| (*it).to_owned(),
     )
 }
 
 /// Returns the version of a package manager that reads the project's lock file.
-fn of_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'static str> {
+fn version_from_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'static str> {
     let (file, marks): (_, &[_]) = match tool {
         RuntimeTool::Pnpm => {
             ("/pnpm-lock.yaml", &[("lockfileVersion: '6", "8"), ("lockfileVersion: 5", "7")])

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::catalog::ProposalKind;
 use super::files::Project;
-use super::knowledge::Kind;
-use super::proposal::Proposal;
+use super::proposal::ServiceProposal;
 
 /// Directories between a member and the top of its workspace.
 const DEPTH_MAX: usize = 4;
@@ -28,31 +28,31 @@ pub(super) fn members(project: &Project) -> Vec<String> {
     let patterns = lists
         .flatten()
         .filter_map(Value::as_str)
-        .filter(|it| !it.starts_with(['!', '/']) && !it.contains(".."));
-    let patterns = patterns.map(|it| it.trim_start_matches("./").trim_end_matches('/'));
+        .filter(|pattern| !pattern.starts_with(['!', '/']) && !pattern.contains(".."));
+    let patterns = patterns.map(|pattern| pattern.trim_start_matches("./").trim_end_matches('/'));
     let mut found = Vec::from_iter(
         patterns
-            .flat_map(|it| [it.replace("**", "*"), it.replace("**", "*/*")])
+            .flat_map(|pattern| [pattern.replace("**", "*"), pattern.replace("**", "*/*")])
             .flat_map(|it| project.find(&it)),
     );
-    found.retain(|it| it != "." && project.has_application(it));
+    found.retain(|it| it != "." && project.has_manifest(it));
     found.sort();
     found.dedup();
     found
 }
 
 /// Returns the path of a directory from the top of the workspace that has it as a member.
-pub(super) fn place_of(directory: &Path) -> Option<String> {
+pub(super) fn member_path(directory: &Path) -> Option<String> {
     directory.ancestors().skip(1).take(DEPTH_MAX).find_map(|top| {
         let inside = directory.strip_prefix(top).ok()?.to_str()?;
-        members(&Project::alone(top)).into_iter().find(|it| it == inside)
+        members(&Project::standalone(top)).into_iter().find(|it| it == inside)
     })
 }
 
-impl Proposal {
+impl ServiceProposal {
     /// Lets the paths and the commands of a member begin at the top of its workspace, which is `root` from there.
-    pub(super) fn move_to_top(&mut self, member: &str, root: &str, is_hoisted: bool) {
-        let all = &mut self.all;
+    pub(super) fn rebase_on_workspace_root(&mut self, member: &str, root: &str, is_hoisted: bool) {
+        let all = &mut self.merged;
         all.build.insert(0, format!("cd {member}"));
         self.root = Some(root.to_owned());
         all.assumes.push(format!("the build gets the whole workspace, with its lock file. The paths in baton.toml begin at its top, {root}"));
@@ -77,7 +77,7 @@ impl Proposal {
                 .then(|| command.replace("node_modules/", &format!("{root}/node_modules/")));
             *command = format!("env -C {member} {}", hoisted.as_ref().unwrap_or(command));
         }
-        all.warns.extend((all.kind == Some(Kind::Files)).then(|| {
+        all.warns.extend((all.kind == Some(ProposalKind::Files)).then(|| {
             format!("the release has the whole workspace. Set output under [build] to {member}")
         }));
     }

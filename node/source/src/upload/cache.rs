@@ -13,26 +13,26 @@ use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 use baton_mesh::chunk::ChunkRef;
 use baton_release::manifest::EntryKind;
 
-use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::{Source, temporary_directory};
-use baton_api::exit::Failed;
-use baton_api::view::bytes;
-use baton_files::access::{self, Access};
+use super::{FileList, GREETING, MISSING_PREFIX, RECEIVED_LINE, UploadKind};
+use crate::{ReleaseSource, temporary_directory};
+use baton_api::exit::CommandError;
+use baton_api::view::format_bytes;
+use baton_files::access::{self, FileAccess};
 
 /// Place of the cache, beside those of the builds. No group has a + in its name.
-pub const DIRECTORY: &str = "/var/cache/baton/+uploads";
+pub const UPLOAD_CACHE_DIR: &str = "/var/cache/baton/+uploads";
 
 /// Size above which the chunks that were used last longest ago are deleted.
-const KEPT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const CACHE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// Time after which an unused chunk is deleted in any case.
-const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+const CHUNK_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Time for which a chunk stays after its use, whatever the size is: its command may not have assembled the files yet.
-const NEEDED_FOR: Duration = Duration::from_secs(3600);
+const CHUNK_RETENTION_MIN: Duration = Duration::from_secs(3600);
 
 /// Size that the chunks of one key never exceed.
-const KEY_BYTES_MAX: u64 = 2 * KEPT_BYTES_MAX;
+const KEY_BYTES_MAX: u64 = 2 * CACHE_BYTES_MAX;
 
 /// Room on the disk that the uploads of keys leave to the services.
 const RESERVED_BYTES: u64 = 256 * 1024 * 1024;
@@ -44,35 +44,37 @@ const LIST_CHUNKS_MAX: usize = 128;
 const BLOCK_BYTES: u64 = 4096;
 
 /// Cache of a server. Only its owner can read it.
-pub struct Cache {
+pub struct UploadCache {
     /// Directory of the chunks, and of notes about the deployments of uploads.
     pub directory: PathBuf,
 }
 
-impl Cache {
+impl UploadCache {
     /// Opens the cache of this server.
-    pub fn here() -> Result<Self, Failed> {
-        Self::open(Path::new(DIRECTORY))
-            .map_err(|error| Failed::error(format!("{DIRECTORY}: {error}")))
+    pub fn open_default() -> Result<Self, CommandError> {
+        Self::open(Path::new(UPLOAD_CACHE_DIR))
+            .map_err(|error| CommandError::error(format!("{UPLOAD_CACHE_DIR}: {error}")))
     }
 
     /// Opens the cache of a key. In a shared one, it could find and read the files of others by their hashes.
-    pub fn of_key(key: KeyId) -> Result<Self, Failed> {
-        let directory = Self::here()?.directory.join("keys").join(key.to_string());
+    pub fn for_key(key: KeyId) -> Result<Self, CommandError> {
+        let directory = Self::open_default()?.directory.join("keys").join(key.to_string());
         Self::open(&directory)
-            .map_err(|error| Failed::error(format!("{}: {error}", directory.display())))
+            .map_err(|error| CommandError::error(format!("{}: {error}", directory.display())))
     }
 
     /// Deletes the old chunks of all keys, also of those that upload no more. Blocks.
     pub fn trim_keys() {
-        for key in fs::read_dir(Path::new(DIRECTORY).join("keys")).into_iter().flatten().flatten() {
+        for key in
+            fs::read_dir(Path::new(UPLOAD_CACHE_DIR).join("keys")).into_iter().flatten().flatten()
+        {
             // The next upload of that key reports the error.
-            let _ = Self { directory: key.path() }.trim(SystemTime::now(), KEPT_BYTES_MAX);
+            let _ = Self { directory: key.path() }.trim(SystemTime::now(), CACHE_BYTES_MAX);
         }
     }
 
     /// Returns whether a chunk is missing or damaged. Blocks.
-    pub fn lacks(&self, hash: ChunkHash) -> bool {
+    pub fn is_missing(&self, hash: ChunkHash) -> bool {
         self.get(hash).is_none()
     }
 
@@ -80,19 +82,19 @@ impl Cache {
     pub fn put_for_key(&self, chunks: &[impl AsRef<[u8]>]) -> io::Result<()> {
         let new: u64 =
             chunks.iter().map(|chunk| (chunk.as_ref().len() as u64).max(BLOCK_BYTES)).sum();
-        if self.trim(SystemTime::now(), KEPT_BYTES_MAX)? + new > KEY_BYTES_MAX {
+        if self.trim(SystemTime::now(), CACHE_BYTES_MAX)? + new > KEY_BYTES_MAX {
             return Err(io::Error::other(format!(
                 "a key may upload {} in an hour",
-                bytes(KEY_BYTES_MAX)
+                format_bytes(KEY_BYTES_MAX)
             )));
         }
-        self.check_room(new + RESERVED_BYTES)?;
+        self.check_disk_space(new + RESERVED_BYTES)?;
         chunks.iter().try_for_each(|chunk| self.put(chunk.as_ref()))
     }
 
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
-        Access::Private.directory(directory)?;
-        Access::Private.directory(directory.join("chunks"))?;
+        FileAccess::Private.ensure_directory(directory)?;
+        FileAccess::Private.ensure_directory(directory.join("chunks"))?;
         Ok(Self { directory: directory.to_owned() })
     }
 
@@ -117,13 +119,13 @@ impl Cache {
     ///
     /// # Errors
     /// The input ends early or is no upload, or the disk has no room.
-    pub fn receive(&self, mut input: impl Read, mut answers: impl Write) -> io::Result<()> {
-        let mut read = |len: u64, most: usize| {
+    pub fn receive(&self, mut input: impl Read, mut responses: impl Write) -> io::Result<()> {
+        let mut read = |len: u64, max_bytes: usize| {
             let mut bytes = vec![
                 0;
                 usize::try_from(len)
                     .ok()
-                    .filter(|it| *it <= most)
+                    .filter(|it| *it <= max_bytes)
                     .ok_or(io::ErrorKind::FileTooLarge)?
             ];
             input.read_exact(&mut bytes).map(|()| bytes)
@@ -135,21 +137,21 @@ impl Cache {
         }
         let len = read(8, 8)?.into_iter().fold(0, |len, byte| len << 8 | u64::from(byte));
         let encoded = read(len, MANIFEST_BYTES_MAX)?;
-        let list: List = codec::decode_large(&encoded).map_err(io::Error::other)?;
+        let list: FileList = codec::decode_large(&encoded).map_err(io::Error::other)?;
         let chunks =
             Vec::from_iter(list.chunks().into_iter().map(|it| (it, self.get(it.hash).is_none())));
-        self.trim(SystemTime::now(), KEPT_BYTES_MAX)?;
+        self.trim(SystemTime::now(), CACHE_BYTES_MAX)?;
         let missing = chunks.iter().filter(|(_, is_missing)| *is_missing).map(|(it, _)| it);
-        self.check_room(
+        self.check_disk_space(
             missing.clone().map(|it| u64::from(it.len).max(BLOCK_BYTES)).sum::<u64>()
                 + list.bytes(),
         )?;
         writeln!(
-            answers,
-            "\n{MISSING}{}",
+            responses,
+            "\n{MISSING_PREFIX}{}",
             String::from_iter(chunks.iter().map(|(_, it)| if *it { '1' } else { '0' }))
         )?;
-        answers.flush()?;
+        responses.flush()?;
         for chunk in missing {
             let bytes = read(chunk.len.into(), CHUNK_BYTES_MAX)?;
             if !chunk.matches(&bytes) {
@@ -158,25 +160,25 @@ impl Cache {
             self.put(&bytes)?;
         }
         self.put(&encoded)?;
-        writeln!(answers, "{RECEIVED}")
+        writeln!(responses, "{RECEIVED_LINE}")
     }
 
     /// Refuses an upload that would fill the disk, which the services need, too.
-    fn check_room(&self, needed: u64) -> io::Result<()> {
+    fn check_disk_space(&self, needed: u64) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.directory)?;
         match disk.f_bavail.saturating_mul(disk.f_frsize) {
             free if free < needed => Err(io::Error::other(format!(
                 "it needs {}, and {} has {} free",
-                bytes(needed),
+                format_bytes(needed),
                 self.directory.display(),
-                bytes(free)
+                format_bytes(free)
             ))),
             _ => Ok(()),
         }
     }
 
-    /// Deletes old chunks, down to `most` bytes. Returns the size of the others.
-    pub(super) fn trim(&self, now: SystemTime, most: u64) -> io::Result<u64> {
+    /// Deletes old chunks, down to `max_bytes` bytes. Returns the size of the others.
+    pub(super) fn trim(&self, now: SystemTime, max_bytes: u64) -> io::Result<u64> {
         let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
             let file = entry.metadata().ok()?;
             Some((
@@ -189,7 +191,7 @@ impl Cache {
         files.sort();
         for (age, size, path) in files {
             sum += size;
-            if age > NEEDED_FOR && (sum > most || age > KEPT_FOR) {
+            if age > CHUNK_RETENTION_MIN && (sum > max_bytes || age > CHUNK_RETENTION) {
                 // Another upload may have been faster.
                 let _ = fs::remove_file(path);
             } else {
@@ -200,66 +202,73 @@ impl Cache {
     }
 
     /// Makes the files of an upload. Blocks.
-    pub fn assemble(&self, upload: ChunkHash) -> Result<Source, Failed> {
-        self.unpack(self.list(&[upload]).map_err(not_unpacked)?)
+    pub fn assemble(&self, upload: ChunkHash) -> Result<ReleaseSource, CommandError> {
+        self.unpack(self.read_list(&[upload]).map_err(unpack_error)?)
     }
 
     /// Makes the sources that a key has uploaded, from the chunks of their list. Blocks.
-    pub fn assemble_for_key(&self, list: &[ChunkHash]) -> Result<Source, Failed> {
+    pub fn assemble_for_key(&self, list: &[ChunkHash]) -> Result<ReleaseSource, CommandError> {
         if list.len() > LIST_CHUNKS_MAX {
-            return Err(Failed::refused("the list of the sources is too long"));
+            return Err(CommandError::refused("the list of the sources is too long"));
         }
-        let list = self.list(list).map_err(not_unpacked)?;
+        let list = self.read_list(list).map_err(unpack_error)?;
         list.check_for_key()?;
-        self.check_room(list.bytes() + list.entries.len() as u64 * BLOCK_BYTES + RESERVED_BYTES)
-            .map_err(not_unpacked)?;
+        self.check_disk_space(
+            list.bytes() + list.entries.len() as u64 * BLOCK_BYTES + RESERVED_BYTES,
+        )
+        .map_err(unpack_error)?;
         self.unpack(list)
     }
 
-    fn list(&self, chunks: &[ChunkHash]) -> io::Result<List> {
+    fn read_list(&self, chunks: &[ChunkHash]) -> io::Result<FileList> {
         let parts: Option<Vec<_>> = chunks.iter().map(|hash| self.get(*hash)).collect();
-        codec::decode_large(&parts.ok_or_else(gone)?.concat()).map_err(io::Error::other)
+        codec::decode_large(&parts.ok_or_else(missing_chunk_error)?.concat())
+            .map_err(io::Error::other)
     }
 
-    fn unpack(&self, list: List) -> Result<Source, Failed> {
+    fn unpack(&self, list: FileList) -> Result<ReleaseSource, CommandError> {
         let checkout = temporary_directory()?;
         // A build gets these files. The directory above stays closed to everybody but root.
         let root = checkout.path().join("files");
-        let List { entries, kind, origin, version } =
-            self.write(list, &root).map_err(not_unpacked)?;
+        let FileList { entries, kind, origin, version } =
+            self.write(list, &root).map_err(unpack_error)?;
         let path = entries
             .first()
-            .filter(|_| kind == Kind::File)
+            .filter(|_| kind == UploadKind::File)
             .map_or(root.clone(), |it| root.join(it.path.as_str()));
-        Ok(Source {
+        Ok(ReleaseSource {
             path,
             origin,
             version,
-            is_commit: kind == Kind::Sources,
+            is_commit: kind == UploadKind::Sources,
             _checkout: Some(checkout),
         })
     }
 
-    fn write(&self, mut list: List, root: &Path) -> io::Result<List> {
+    fn write(&self, mut list: FileList, root: &Path) -> io::Result<FileList> {
         // The bounds go by the lengths in the list.
         let get = |chunk: &ChunkRef| {
-            self.get(chunk.hash).filter(|bytes| bytes.len() == chunk.len as usize).ok_or_else(gone)
+            self.get(chunk.hash)
+                .filter(|bytes| bytes.len() == chunk.len as usize)
+                .ok_or_else(missing_chunk_error)
         };
         // Links come last, and the deeper ones first, so that nothing is written through one.
         let is_link = |kind: &EntryKind| matches!(kind, EntryKind::Symlink { .. });
-        list.entries.sort_by_key(|it| {
-            is_link(&it.kind).then(|| std::cmp::Reverse(it.path.components().count()))
+        list.entries.sort_by_key(|entry| {
+            is_link(&entry.kind).then(|| std::cmp::Reverse(entry.path.components().count()))
         });
-        Access::Public.new_directory(root)?;
+        FileAccess::Public.create_new_directory(root)?;
         for entry in &list.entries {
             let path = root.join(entry.path.as_str());
             match &entry.kind {
-                EntryKind::Dir { mode } => Access::Private.new_directory(&path).and_then(|()| {
-                    fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))
-                })?,
+                EntryKind::Dir { mode } => {
+                    FileAccess::Private.create_new_directory(&path).and_then(|()| {
+                        fs::set_permissions(&path, Permissions::from_mode(mode & 0o777))
+                    })?
+                }
                 EntryKind::Symlink { target } => symlink(target, path)?,
                 EntryKind::File { mode, chunks, .. } => {
-                    let mut file = Access::Private.new_file(path)?;
+                    let mut file = FileAccess::Private.create_new_file(path)?;
                     chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk)?))?;
                     file.set_permissions(Permissions::from_mode(mode & 0o777))?;
                 }
@@ -269,10 +278,10 @@ impl Cache {
     }
 }
 
-fn gone() -> io::Error {
+fn missing_chunk_error() -> io::Error {
     io::Error::other("a part of it is gone; repeat this command")
 }
 
-fn not_unpacked(error: io::Error) -> Failed {
-    Failed::error(format!("the upload cannot be unpacked: {error}"))
+fn unpack_error(error: io::Error) -> CommandError {
+    CommandError::error(format!("the upload cannot be unpacked: {error}"))
 }

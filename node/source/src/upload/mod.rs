@@ -9,24 +9,24 @@ mod sender;
 
 use std::collections::BTreeSet;
 
-use baton_api::exit::Failed;
-use baton_api::view::bytes;
+use baton_api::exit::CommandError;
+use baton_api::view::format_bytes;
 use baton_base::id::Version;
 use baton_mesh::chunk::ChunkRef;
 use baton_release::manifest::ManifestEntry;
 use baton_release::origin::Origin;
 use serde::{Deserialize, Serialize};
 
-pub use sender::{Sent, Upload};
+pub use sender::{Upload, UploadStats};
 
 /// First bytes from the laptop. The length of the list follows.
 const GREETING: &[u8; 15] = b"baton upload 1\n";
 
 /// Beginning of the server's line that has `1` for each missing chunk, and `0` for the others.
-const MISSING: &str = "baton lacks ";
+const MISSING_PREFIX: &str = "baton lacks ";
 
 /// Line of the server once it has all chunks.
-const RECEIVED: &str = "baton has all";
+const RECEIVED_LINE: &str = "baton has all";
 
 /// Bounds of the sources that a key on another machine has built.
 const SOURCE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -34,15 +34,15 @@ const SOURCE_ENTRIES_MAX: usize = 200_000;
 
 /// Files of an upload.
 #[derive(Serialize, Deserialize)]
-struct List {
+struct FileList {
     entries: Vec<ManifestEntry>,
-    kind: Kind,
+    kind: UploadKind,
     origin: Option<Origin>,
     version: Option<Version>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Kind {
+enum UploadKind {
     /// Directory that is released as it is.
     Directory,
     /// Files of a commit, or a copy like them, whose `[build]` runs first.
@@ -51,7 +51,7 @@ enum Kind {
     File,
 }
 
-impl List {
+impl FileList {
     /// Returns each chunk once, in the order in which they are sent.
     fn chunks(&self) -> Vec<ChunkRef> {
         let mut seen = BTreeSet::new();
@@ -63,18 +63,18 @@ impl List {
             .collect()
     }
 
-    fn check_for_key(&self) -> Result<(), Failed> {
+    fn check_for_key(&self) -> Result<(), CommandError> {
         if self.bytes() > SOURCE_BYTES_MAX || self.entries.len() > SOURCE_ENTRIES_MAX {
-            return Err(Failed::refused(format!(
+            return Err(CommandError::refused(format!(
                 "the sources have {} in {} files and directories, and a build on another machine takes at most {} in {SOURCE_ENTRIES_MAX}. Let git ignore what the build does not need",
-                bytes(self.bytes()),
+                format_bytes(self.bytes()),
                 self.entries.len(),
-                bytes(SOURCE_BYTES_MAX)
+                format_bytes(SOURCE_BYTES_MAX)
             )));
         }
-        (self.kind == Kind::Sources)
+        (self.kind == UploadKind::Sources)
             .then_some(())
-            .ok_or_else(|| Failed::refused("the upload has no sources"))
+            .ok_or_else(|| CommandError::refused("the upload has no sources"))
     }
 
     fn bytes(&self) -> u64 {

@@ -12,9 +12,9 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
-use super::{GREETING, Kind, List, MISSING, RECEIVED};
-use crate::{Source, definition};
-use baton_api::exit::Failed;
+use super::{FileList, GREETING, MISSING_PREFIX, RECEIVED_LINE, UploadKind};
+use crate::{ReleaseSource, definition};
+use baton_api::exit::CommandError;
 use baton_files::exclusions::Exclusions;
 use baton_files::runnable::SERVICE_FILE;
 
@@ -23,67 +23,74 @@ const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Source that is cut into chunks.
 pub struct Upload {
-    list: List,
+    list: FileList,
     encoded: Vec<u8>,
     /// File and offset of each chunk.
-    places: BTreeMap<ChunkRef, (PathBuf, u64)>,
+    locations: BTreeMap<ChunkRef, (PathBuf, u64)>,
 }
 
 /// Bytes of an upload.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub struct UploadStats {
     /// Bytes that the server lacked.
-    pub new: u64,
+    pub sent_bytes: u64,
     /// Bytes of all files.
-    pub all: u64,
+    pub total_bytes: u64,
 }
 
 impl Upload {
     /// Reads the files of a source. Blocks.
-    pub fn of(source: &Source) -> Result<Self, Failed> {
+    pub fn from_source(source: &ReleaseSource) -> Result<Self, CommandError> {
         let (root, file) =
             (&source.path, || EntryKind::File { mode: 0o644, size: 0, chunks: Vec::new() });
         let single = |name: &str, path: PathBuf| {
-            Ok::<_, Failed>((
-                ManifestEntry { path: name.parse().map_err(Failed::error)?, kind: file() },
+            Ok::<_, CommandError>((
+                ManifestEntry { path: name.parse().map_err(CommandError::error)?, kind: file() },
                 path,
             ))
         };
         let listed = |exclusions: &Exclusions| {
-            let entries =
-                baton_files::walk::list(root, &[], exclusions).map_err(Failed::refused)?.entries;
-            Ok::<_, Failed>(Vec::from_iter(
-                entries.into_iter().map(|it| (it.clone(), root.join(it.path.as_str()))),
+            let entries = baton_files::walk::list(root, &[], exclusions)
+                .map_err(CommandError::refused)?
+                .entries;
+            Ok::<_, CommandError>(Vec::from_iter(
+                entries.into_iter().map(|entry| (entry.clone(), root.join(entry.path.as_str()))),
             ))
         };
         let (kind, mut files) = match (root.is_dir(), source.is_commit) {
-            (false, _) => (Kind::File, vec![single("upload", root.clone())?]),
+            (false, _) => (UploadKind::File, vec![single("upload", root.clone())?]),
             // `exclude` applies to the result of the build.
-            (true, true) => (Kind::Sources, listed(&Exclusions::default())?),
-            (true, false) => {
-                (Kind::Directory, listed(&Exclusions::of(root).map_err(Failed::refused)?)?)
-            }
+            (true, true) => (UploadKind::Sources, listed(&Exclusions::default())?),
+            (true, false) => (
+                UploadKind::Directory,
+                listed(&Exclusions::load(root).map_err(CommandError::refused)?)?,
+            ),
         };
         if let Some(path) =
-            definition::lacking_from_project(root).filter(|_| kind == Kind::Directory)
+            definition::inherited_definition_path(root).filter(|_| kind == UploadKind::Directory)
         {
             files.push(single(SERVICE_FILE, path)?);
         }
-        let (mut entries, mut places) = (Vec::new(), BTreeMap::new());
+        let (mut entries, mut locations) = (Vec::new(), BTreeMap::new());
         for (mut entry, path) in files {
             if let EntryKind::File { size, chunks, .. } = &mut entry.kind {
-                *chunks = cut(&path)
-                    .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?;
+                *chunks = chunk_file(&path).map_err(|error| {
+                    CommandError::refused(format!("{}: {error}", path.display()))
+                })?;
                 *size = chunks.iter().fold(0, |offset, chunk| {
-                    places.entry(*chunk).or_insert_with(|| (path.clone(), offset));
+                    locations.entry(*chunk).or_insert_with(|| (path.clone(), offset));
                     offset + u64::from(chunk.len)
                 });
             }
             entries.push(entry);
         }
-        let list =
-            List { entries, kind, origin: source.origin.clone(), version: source.version.clone() };
-        Ok(Self { encoded: codec::encode(&list), list, places })
+        let list = FileList {
+            entries,
+            kind,
+            origin: source.origin.clone(),
+            version: source.version.clone(),
+        };
+        Ok(Self { encoded: codec::encode(&list), list, locations })
     }
 
     /// Returns the name under which the server knows the upload.
@@ -95,7 +102,7 @@ impl Upload {
     ///
     /// # Errors
     /// The sources are too large for that.
-    pub fn list_for_key(&self) -> Result<Vec<&[u8]>, Failed> {
+    pub fn list_for_key(&self) -> Result<Vec<&[u8]>, CommandError> {
         self.list.check_for_key().map(|()| self.encoded.chunks(ChunkParams::SMALL.max()).collect())
     }
 
@@ -111,23 +118,29 @@ impl Upload {
     pub fn send(
         &self,
         mut server: impl Write,
-        answers: impl BufRead,
+        responses: impl BufRead,
         progress: impl Fn(u64, u64),
-    ) -> io::Result<Sent> {
+    ) -> io::Result<UploadStats> {
         server.write_all(
             &[&GREETING[..], &(self.encoded.len() as u64).to_be_bytes(), &self.encoded].concat(),
         )?;
         server.flush()?;
         let chunks = self.list.chunks();
-        let mut answers =
-            answers.take(NOISE_BYTES_MAX + chunks.len() as u64).split(b'\n').map_while(Result::ok);
+        let mut responses = responses
+            .take(NOISE_BYTES_MAX + chunks.len() as u64)
+            .split(b'\n')
+            .map_while(Result::ok);
         let mut next = |start: &str| {
             let rest =
-                answers.find_map(|line| line.strip_prefix(start.as_bytes()).map(<[u8]>::to_vec));
+                responses.find_map(|line| line.strip_prefix(start.as_bytes()).map(<[u8]>::to_vec));
             rest.ok_or(io::ErrorKind::UnexpectedEof)
         };
         let missing = Vec::from_iter(
-            chunks.iter().zip(next(MISSING)?).filter(|(_, it)| *it == b'1').map(|(it, _)| it),
+            chunks
+                .iter()
+                .zip(next(MISSING_PREFIX)?)
+                .filter(|(_, it)| *it == b'1')
+                .map(|(it, _)| it),
         );
         let (new, mut done) = (missing.iter().map(|it| u64::from(it.len)).sum(), 0);
         for chunk in missing {
@@ -136,13 +149,13 @@ impl Upload {
             progress(done, new);
         }
         server.flush()?;
-        next(RECEIVED)?;
-        Ok(Sent { new, all: self.list.bytes() })
+        next(RECEIVED_LINE)?;
+        Ok(UploadStats { sent_bytes: new, total_bytes: self.list.bytes() })
     }
 
     /// Reads a chunk from its file. Blocks.
     pub fn read(&self, chunk: &ChunkRef) -> io::Result<Vec<u8>> {
-        let (path, offset) = self.places.get(chunk).ok_or(io::ErrorKind::NotFound)?;
+        let (path, offset) = self.locations.get(chunk).ok_or(io::ErrorKind::NotFound)?;
         let mut bytes = vec![0; chunk.len as usize];
         match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, *offset)) {
             Ok(()) if chunk.matches(&bytes) => Ok(bytes),
@@ -154,7 +167,7 @@ impl Upload {
     }
 }
 
-fn cut(path: &Path) -> io::Result<Vec<ChunkRef>> {
+fn chunk_file(path: &Path) -> io::Result<Vec<ChunkRef>> {
     let (file, params) = (File::open(path)?, ChunkParams::SMALL);
     let (mut chunks, mut window) = (Vec::new(), Vec::new());
     loop {

@@ -5,31 +5,31 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use super::cache::Cache;
-use super::{Sent, Upload};
-use crate::Source;
+use super::cache::UploadCache;
+use super::{Upload, UploadStats};
+use crate::ReleaseSource;
 
 fn shell(directory: &Path, script: &str) -> String {
-    let ended = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
-    assert!(ended.status.success(), "{ended:?}");
-    String::from_utf8(ended.stdout).unwrap()
+    let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// Sends an upload over a connection that ends after `most` bytes.
-fn send(upload: &Upload, cache: &Cache, most: u64) -> io::Result<Sent> {
-    let ((input, server), (answers, answering)) = (io::pipe()?, io::pipe()?);
+/// Sends an upload over a connection that ends after `max_bytes` bytes.
+fn send(upload: &Upload, cache: &UploadCache, max_bytes: u64) -> io::Result<UploadStats> {
+    let ((input, server), (responses, response_writer)) = (io::pipe()?, io::pipe()?);
     std::thread::scope(|scope| {
-        scope.spawn(|| cache.receive(input.take(most), answering));
+        scope.spawn(|| cache.receive(input.take(max_bytes), response_writer));
         upload.send(
             server,
-            BufReader::new(b"Welcome, without a line break".chain(answers)),
+            BufReader::new(b"Welcome, without a line break".chain(responses)),
             |_, _| {},
         )
     })
 }
 
 #[test]
-fn a_cut_upload_continues_and_only_new_or_damaged_chunks_are_sent() {
+fn interrupted_upload_resumes_and_sends_only_new_or_damaged_chunks() {
     let root = tempfile::tempdir().unwrap();
     let (root, site) = (root.path(), root.path().join("site"));
     let mut noise = vec![0; 4_000_000];
@@ -39,13 +39,14 @@ fn a_cut_upload_continues_and_only_new_or_damaged_chunks_are_sent() {
         "mkdir -p site/empty site/.git 'site/a b'; cd site; echo 'exclude = [\".env\"]' >baton.toml; echo secret >.env; touch .git/x none 'a b/ä'; chmod +x none; ln -s none link",
     );
     std::fs::write(site.join("large"), noise).unwrap();
-    let (cache, read) = (Cache::open(&root.join("cache")).unwrap(), || {
-        Upload::of(&Source::here(site.to_str().unwrap()).unwrap()).unwrap()
+    let (cache, read) = (UploadCache::open(&root.join("cache")).unwrap(), || {
+        Upload::from_source(&ReleaseSource::from_local_path(site.to_str().unwrap()).unwrap())
+            .unwrap()
     });
 
     let upload = read();
     assert!(send(&upload, &cache, 3_000_000).is_err() && cache.assemble(upload.id()).is_err());
-    assert!(send(&upload, &cache, u64::MAX).unwrap().new < 1_300_000);
+    assert!(send(&upload, &cache, u64::MAX).unwrap().sent_bytes < 1_300_000);
     let files = cache.assemble(upload.id()).unwrap();
     shell(
         root,
@@ -54,14 +55,14 @@ fn a_cut_upload_continues_and_only_new_or_damaged_chunks_are_sent() {
             files.path.display()
         ),
     );
-    assert_eq!(send(&upload, &cache, u64::MAX).unwrap().new, 0);
+    assert_eq!(send(&upload, &cache, u64::MAX).unwrap().sent_bytes, 0);
 
     shell(
         root,
         "(echo; cat site/large) >moved; mv moved site/large; for file in $(find cache -size -100c -type f); do echo >$file; done",
     );
     let upload = read();
-    assert!(send(&upload, &cache, u64::MAX).unwrap().new < 600_000);
+    assert!(send(&upload, &cache, u64::MAX).unwrap().sent_bytes < 600_000);
     let files = cache.assemble(upload.id()).unwrap();
     shell(root, &format!("diff -r --no-dereference -x .git -x .env site {}", files.path.display()));
 

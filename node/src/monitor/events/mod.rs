@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, watch::Sender};
 pub(crate) use watch::watch;
 
 use baton_api::monitoring::{EventId, NumberedEvent};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::clock;
 use baton_host::store::write_atomically;
 
@@ -26,7 +26,7 @@ const EVENTS_MAX: usize = 500;
 
 /// Content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Kept {
+struct EventLogState {
     events: VecDeque<NumberedEvent>,
     /// In the file: the events of problems. Among the others, they would keep baton 0.5 from reading it.
     #[serde(default)]
@@ -45,7 +45,7 @@ struct Kept {
 /// Latest events of this node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct EventLog {
-    kept: Sender<Kept>,
+    state: Sender<EventLogState>,
     /// Path of the file. Whoever changes the events holds the lock.
     file: Arc<Mutex<PathBuf>>,
     has_listener: Arc<AtomicBool>,
@@ -55,55 +55,56 @@ impl EventLog {
     /// Reads the events in `directory`. Monitoring must not keep the daemon from starting, so an error only costs the old events.
     pub(crate) fn open(directory: &Path) -> Self {
         let file = directory.join("events.json");
-        let read = Access::Private.directory(directory).and_then(|()| std::fs::read(&file));
-        let mut kept = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        let read =
+            FileAccess::Private.ensure_directory(directory).and_then(|()| std::fs::read(&file));
+        let mut state = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read {}; earlier events are lost", file.display());
             }
-            Kept::default()
+            EventLogState::default()
         });
-        kept.events.append(&mut kept.problems);
-        kept.events.make_contiguous().sort_by_key(|event| event.id);
+        state.events.append(&mut state.problems);
+        state.events.make_contiguous().sort_by_key(|event| event.id);
         Self {
-            kept: Sender::new(kept),
+            state: Sender::new(state),
             file: Arc::new(Mutex::new(file)),
             has_listener: Arc::default(),
         }
     }
 
     /// Returns the id of the latest event.
-    pub(crate) fn last(&self) -> EventId {
-        self.kept.borrow().events.back().map(|it| it.id).unwrap_or_default()
+    pub(crate) fn last_id(&self) -> EventId {
+        self.state.borrow().events.back().map(|it| it.id).unwrap_or_default()
     }
 
     /// Returns the events after `last`, oldest first.
     pub(crate) fn after(&self, last: EventId) -> Vec<NumberedEvent> {
-        self.kept.borrow().events.iter().filter(|it| it.id > last).cloned().collect()
+        self.state.borrow().events.iter().filter(|it| it.id > last).cloned().collect()
     }
 
     /// Waits for the first event after `last`.
     pub(crate) async fn next(&self, last: EventId) -> NumberedEvent {
-        let mut kept = self.kept.subscribe();
+        let mut state = self.state.subscribe();
         loop {
-            if let Some(next) = kept.borrow_and_update().events.iter().find(|it| it.id > last) {
+            if let Some(next) = state.borrow_and_update().events.iter().find(|it| it.id > last) {
                 return next.clone();
             }
-            let _ = kept.changed().await; // `self` has the sender
+            let _ = state.changed().await; // `self` has the sender
         }
     }
 
     /// Returns whether a client that has seen `last` can no longer get all later events.
-    pub(crate) fn has_forgotten_after(&self, last: EventId) -> bool {
-        last != EventId::default() && last < self.kept.borrow().forgotten
+    pub(crate) fn has_gap_after(&self, last: EventId) -> bool {
+        last != EventId::default() && last < self.state.borrow().forgotten
     }
 
     /// Returns the number of events of a kind since the daemon's start.
     pub(crate) fn count(&self, kind: EventKind) -> u64 {
-        self.kept.borrow().counts.get(&kind).copied().unwrap_or_default()
+        self.state.borrow().counts.get(&kind).copied().unwrap_or_default()
     }
 
     /// Notes that somebody wants the events of this node.
-    pub(crate) fn note_listener(&self) {
+    pub(crate) fn register_listener(&self) {
         self.has_listener.store(true, Relaxed);
     }
 
@@ -113,22 +114,22 @@ impl EventLog {
     }
 
     /// Returns whether an event with this key is kept.
-    pub(super) fn has(&self, key: &str) -> bool {
-        self.kept.borrow().events.iter().any(|numbered| numbered.event.key == key)
+    pub(super) fn contains_key(&self, key: &str) -> bool {
+        self.state.borrow().events.iter().any(|numbered| numbered.event.key == key)
     }
 
     /// Returns the last event that a destination is done with. A new destination gets no old events.
-    pub(crate) fn notified(&self, destination: &str) -> EventId {
-        self.kept.borrow().notified.get(destination).copied().unwrap_or_else(|| self.last())
+    pub(crate) fn last_notified(&self, destination: &str) -> EventId {
+        self.state.borrow().notified.get(destination).copied().unwrap_or_else(|| self.last_id())
     }
 
     /// Records that a destination is done with all events up to `last`.
-    pub(crate) async fn set_notified(&self, destination: &str, last: EventId) {
-        self.change(|kept| _ = kept.notified.insert(destination.to_owned(), last)).await;
+    pub(crate) async fn set_last_notified(&self, destination: &str, last: EventId) {
+        self.update(|state| _ = state.notified.insert(destination.to_owned(), last)).await;
     }
 
     fn observer(&self) -> Option<Observer> {
-        self.kept.borrow().observer.clone()
+        self.state.borrow().observer.clone()
     }
 
     /// Adds events, and the `observer` if that has found them.
@@ -139,29 +140,29 @@ impl EventLog {
                 false => tracing::info!(event = %kind, group, rollout, server, "{summary}"),
             }
         }
-        self.change(|kept| {
+        self.update(|state| {
             // Ids follow the clock, so that they also grow if the file was lost.
-            let mut id = self.last().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
-            kept.observer = observer.or(kept.observer.take());
+            let mut id = self.last_id().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
+            state.observer = observer.or(state.observer.take());
             for event in events {
                 id += 1;
-                *kept.counts.entry(event.kind).or_default() += 1;
-                kept.events.push_back(NumberedEvent { id: EventId(id), event });
+                *state.counts.entry(event.kind).or_default() += 1;
+                state.events.push_back(NumberedEvent { id: EventId(id), event });
             }
-            let excess = kept.events.len().saturating_sub(EVENTS_MAX);
-            kept.forgotten =
-                kept.events.drain(..excess).next_back().map_or(kept.forgotten, |it| it.id);
+            let excess = state.events.len().saturating_sub(EVENTS_MAX);
+            state.forgotten =
+                state.events.drain(..excess).next_back().map_or(state.forgotten, |it| it.id);
         })
         .await;
     }
 
     /// Writes a change to the file, and only then shows it. Otherwise a client would get an event again after a crash, with another
     /// id. With a full disk, events and notifications go on from memory.
-    async fn change(&self, change: impl FnOnce(&mut Kept)) {
+    async fn update(&self, change: impl FnOnce(&mut EventLogState)) {
         let file = self.file.lock().await;
-        let (mut kept, path) = (self.kept.borrow().clone(), file.clone());
-        change(&mut kept);
-        let mut stored = kept.clone();
+        let (mut state, path) = (self.state.borrow().clone(), file.clone());
+        change(&mut state);
+        let mut stored = state.clone();
         (stored.problems, stored.events) = stored.events.into_iter().partition(|numbered| {
             matches!(numbered.event.kind, EventKind::Problem | EventKind::ProblemEnded)
         });
@@ -170,7 +171,7 @@ impl EventLog {
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot store events; after a restart, some may come again");
         }
-        self.kept.send_replace(kept);
+        self.state.send_replace(state);
     }
 }
 
@@ -189,24 +190,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_resumes_after_a_restart_and_learns_of_a_gap() {
+    async fn client_resumes_after_a_restart_and_detects_a_gap() {
         let directory = tempfile::tempdir().unwrap();
         let log = EventLog::open(directory.path());
         append(&log, 1).await;
-        let seen = log.last();
+        let seen = log.last_id();
         append(&log, 2).await;
         let log = EventLog::open(directory.path());
         assert_eq!(log.after(seen).len(), 2);
-        assert!(!log.has_forgotten_after(seen));
+        assert!(!log.has_gap_after(seen));
         append(&log, EVENTS_MAX).await;
         assert_eq!(log.after(seen).len(), EVENTS_MAX);
-        assert!(log.has_forgotten_after(seen));
+        assert!(log.has_gap_after(seen));
     }
 
     #[test]
-    fn a_damaged_file_costs_only_the_old_events() {
+    fn damaged_file_loses_only_the_old_events() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("events.json"), "{").unwrap();
-        assert_eq!(EventLog::open(directory.path()).last(), EventId::default());
+        assert_eq!(EventLog::open(directory.path()).last_id(), EventId::default());
     }
 }

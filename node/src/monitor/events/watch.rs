@@ -11,28 +11,29 @@ use baton_rollout::monitor::observer::{MemberOutage, MemberReachability, Observe
 use serde::de::IgnoredAny;
 
 use crate::monitor::Monitor;
-use baton_api::Question;
+use baton_api::LeaderQuery;
 use baton_host::clock;
 
 /// Pause between two looks at the log.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of times that the leader is asked within the time after which a server is lost.
-const QUESTIONS_PER_LOSS: u32 = 12;
+const QUERIES_PER_LOSS_TIMEOUT: u32 = 12;
 
 /// Finds events until the node ends. A server is lost once it has been silent for `lost_after`.
 pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
     let mut observer = monitor.events.observer();
-    let mut inquiry = Inquiry { asked_at: Instant::ZERO, answered_at: clock::now() };
+    let mut poller =
+        PresencePoller { last_query_at: Instant::ZERO, last_response_at: clock::now() };
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let (was_new, presence) = (observer.is_none(), inquiry.ask(&monitor, lost_after).await);
-        let looked = monitor.node.look(move |this, _| {
-            let events = observe(&mut observer, this, presence.as_ref(), lost_after);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let (was_new, presence) = (observer.is_none(), poller.poll(&monitor, lost_after).await);
+        let observed = monitor.node.inspect(move |state, _| {
+            let events = observe(&mut observer, state, presence.as_ref(), lost_after);
             (observer, events)
         });
-        let Some((looked, events)) = looked.await else { return };
-        observer = looked;
+        let Some((observed, events)) = observed.await else { return };
+        observer = observed;
         if let Some(observer) = observer.as_ref().filter(|_| was_new || !events.is_empty()) {
             monitor.events.append(Some(observer.clone()), events).await;
         }
@@ -41,20 +42,20 @@ pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
 
 fn observe(
     observer: &mut Option<Observer>,
-    this: &Node,
+    state: &Node,
     presence: Option<&MemberReachability>,
     lost_after: Duration,
 ) -> Vec<MonitorEvent> {
-    let (cluster, now) = (this.cluster(), clock::wall());
+    let (cluster, now) = (state.cluster(), clock::wall());
     // A new node reads the whole log, and what happened before its time is no news.
-    if !cluster.members().contains_key(&this.id()) {
+    if !cluster.members().contains_key(&state.id()) {
         return Vec::new();
     }
     let observer = observer.get_or_insert_with(|| Observer::new(cluster, now));
     let mut events = observer.observe_log(cluster, now);
     if let Some(presence) = presence {
         events.extend(observer.observe_reachability(
-            (cluster, this.id()),
+            (cluster, state.id()),
             presence,
             lost_after,
             now,
@@ -64,51 +65,55 @@ fn observe(
 }
 
 /// Questions to the leader about silent members.
-struct Inquiry {
-    asked_at: Instant,
-    answered_at: Instant,
+struct PresencePoller {
+    last_query_at: Instant,
+    last_response_at: Instant,
 }
 
-impl Inquiry {
+impl PresencePoller {
     /// Returns which members answer, if a question is due. Thousands of nodes must not ask in vain, so only voters and nodes
     /// with a listener do.
-    async fn ask(&mut self, monitor: &Monitor, lost_after: Duration) -> Option<MemberReachability> {
+    async fn poll(
+        &mut self,
+        monitor: &Monitor,
+        lost_after: Duration,
+    ) -> Option<MemberReachability> {
         let now = clock::now();
-        if now.since(self.asked_at) < lost_after / QUESTIONS_PER_LOSS {
+        if now.since(self.last_query_at) < lost_after / QUERIES_PER_LOSS_TIMEOUT {
             return None;
         }
-        self.asked_at = now;
-        let look = monitor
-            .node
-            .look(|this, now| (this.cluster().is_voter(this.id()), Question::silent(this, now)));
-        let (votes, own) = look.await?;
+        self.last_query_at = now;
+        let snapshot = monitor.node.inspect(|state, now| {
+            (state.cluster().is_voter(state.id()), LeaderQuery::unreachable_members(state, now))
+        });
+        let (votes, local) = snapshot.await?;
         if !votes && !monitor.events.has_listener.load(Relaxed) {
-            self.answered_at = now;
+            self.last_response_at = now;
             return None;
         }
-        let silent: Option<Vec<MemberOutage>> = match own {
-            None => monitor.node.ask_leader(&Question::Silent).await,
-            own => own,
+        let silent: Option<Vec<MemberOutage>> = match local {
+            None => monitor.node.query_leader(&LeaderQuery::Silent).await,
+            local => local,
         };
         let Some(silent) = silent else {
             // During an upgrade, the leader may be too old for the question.
-            if monitor.node.ask_leader::<IgnoredAny>(&Question::Maintenance).await.is_some() {
-                self.answered_at = now;
+            if monitor.node.query_leader::<IgnoredAny>(&LeaderQuery::Maintenance).await.is_some() {
+                self.last_response_at = now;
             }
-            let missing = monitor.node.look(|this, _| missing_voters(this)).await?;
+            let missing = monitor.node.inspect(|state, _| missing_voters(state)).await?;
             return Some(MemberReachability::NoLeader {
-                duration: now.since(self.answered_at),
+                duration: now.since(self.last_response_at),
                 missing,
             });
         };
-        self.answered_at = now;
+        self.last_response_at = now;
         Some(MemberReachability::Known(silent))
     }
 }
 
-fn missing_voters(this: &Node) -> Vec<NodeId> {
-    let voters = this.cluster().voters().voters.values().copied();
+fn missing_voters(state: &Node) -> Vec<NodeId> {
+    let voters = state.cluster().voters().voters.values().copied();
     voters
-        .filter(|voter| *voter != this.id() && this.connected().all(|node| node != *voter))
+        .filter(|voter| *voter != state.id() && state.connected().all(|node| node != *voter))
         .collect()
 }

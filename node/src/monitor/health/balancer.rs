@@ -9,39 +9,42 @@ use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
 use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::slot::{ServerName, Slot};
 
-use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
-use baton_balancer::checks::Checks;
-use baton_balancer::configuration::mandate::Mandate;
-use baton_balancer::{HaProxy, first_of};
+use baton_api::health::{BalancerFault, BalancerProblem, BalancerWarning};
+use baton_balancer::haproxy_checks::HealthSnapshot;
+use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
+use baton_balancer::{HaProxy, main_backend};
 use baton_host::config::{BalancerKind, Config};
 
 /// Weight that each server line needs. The agent's answer is a percentage of it.
-const WEIGHT: u32 = 100;
+const REQUIRED_WEIGHT: u32 = 100;
 
-/// Returns the problems of the balancer with each of these groups. nginx is judged by the node's last `readings`.
+/// Returns the problems of the balancer with each of these groups. nginx is judged by the node's last `samples`.
 pub(super) async fn problems(
     haproxy: &HaProxy,
     groups: &BTreeMap<GroupName, BTreeSet<ServerName>>,
-    mut readings: BTreeMap<GroupName, BalancerReading>,
+    mut samples: BTreeMap<GroupName, BalancerReading>,
     config: &Config,
 ) -> Vec<BalancerProblem> {
     let mut problems = Vec::new();
     for (group, members) in groups {
         let (balancer, mut faults) = if config.balancer.nginx.contains(group) {
-            let of_reading = |it: BalancerReading| faults(members, &it.status, &BTreeMap::new());
-            (BalancerKind::Nginx, readings.remove(group).map(of_reading).unwrap_or_default())
+            let faults_in_sample =
+                |sample: BalancerReading| faults(members, &sample.status, &BTreeMap::new());
+            (BalancerKind::Nginx, samples.remove(group).map(faults_in_sample).unwrap_or_default())
         } else {
             let (status, weights) = haproxy.inspect(group).await;
             let mut faults = faults(members, &status, &weights);
             add_addresses(haproxy, group, &mut faults).await;
             (BalancerKind::Haproxy, faults)
         };
-        let mandate = Mandate::load(&config.data_dir, group).ok().flatten();
-        if let Some(mandate) = &mandate {
-            add_ports(&mandate.list, &mut faults);
+        let upstream = ManagedUpstream::load(&config.data_dir, group).ok().flatten();
+        if let Some(upstream) = &upstream {
+            add_ports(&upstream.list, &mut faults);
         }
-        let unfollowed =
-            mandate.into_iter().filter(|_| config.balancer.follows).flat_map(|it| it.problems);
+        let unfollowed = upstream
+            .into_iter()
+            .filter(|_| config.balancer.manages_backends)
+            .flat_map(|it| it.problems);
         let faults = unfollowed
             .map(|(problem, fix)| BalancerFault::NotFollowed { problem, fix })
             .chain(faults);
@@ -55,17 +58,17 @@ pub(super) async fn problems(
 }
 
 /// Returns the remarks on the balancer that matter to their groups.
-pub(super) fn remarks(node: &Node) -> Vec<BalancerRemark> {
+pub(super) fn warnings(node: &Node) -> Vec<BalancerWarning> {
     let all =
         node.agent().remarks().iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
-    let matters = |(name, it): &(&GroupName, &BalancerConfigWarning)| {
-        node.cluster().groups().get(*name).is_some_and(|group| it.concerns(group))
+    let matters = |(name, warning): &(&GroupName, &BalancerConfigWarning)| {
+        node.cluster().groups().get(*name).is_some_and(|group| warning.concerns(group))
     };
-    let view = |(name, it): (&GroupName, &BalancerConfigWarning)| BalancerRemark {
+    let view = |(name, warning): (&GroupName, &BalancerConfigWarning)| BalancerWarning {
         group: name.to_string(),
-        problem: it.problem.clone(),
-        fix: it.fix.clone(),
-        may_be_meant: !matches!(it.effect, ConfigImpact::Harm | ConfigImpact::Unused),
+        problem: warning.problem.clone(),
+        fix: warning.fix.clone(),
+        may_be_meant: !matches!(warning.effect, ConfigImpact::Harm | ConfigImpact::Unused),
     };
     all.filter(matters).map(view).collect()
 }
@@ -86,13 +89,14 @@ fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
 
 /// Adds the address at which HAProxy looks for each agent that it does not reach.
 async fn add_addresses(haproxy: &HaProxy, group: &GroupName, faults: &mut [BalancerFault]) {
-    let Ok(checks) = Checks::read(&haproxy.socket).await else { return };
-    let backend = haproxy.backends.get(group).map(|it| first_of(it));
+    let Ok(checks) = HealthSnapshot::read(&haproxy.socket).await else { return };
+    let backend = haproxy.backends.get(group).map(|it| main_backend(it));
     for fault in faults {
         if let BalancerFault::AgentUnreachable { server, address, .. } = fault {
-            let mut own = checks.servers.iter().filter(|it| Some(&*it.backend) == backend);
-            *address =
-                own.find(|it| it.name.to_string() == *server).and_then(|it| Some(it.address?.ip()));
+            let mut in_backend = checks.servers.iter().filter(|it| Some(&*it.backend) == backend);
+            *address = in_backend
+                .find(|it| it.name.to_string() == *server)
+                .and_then(|it| Some(it.address?.ip()));
         }
     }
 }
@@ -122,7 +126,7 @@ fn faults(
                     ports: Vec::new(),
                 })
             }
-            (AgentCheckState::Works, Some(weight)) if *weight != WEIGHT => {
+            (AgentCheckState::Works, Some(weight)) if *weight != REQUIRED_WEIGHT => {
                 Some(BalancerFault::Weight { server, weight: *weight })
             }
             (AgentCheckState::Works, _) => None,
@@ -142,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn each_member_has_its_first_fault() {
+    fn only_the_first_fault_of_each_member_is_reported() {
         let server = |agent| BackendServer { agent, ..BackendServer::up() };
         let seen = BalancerStatus::Seen(BTreeMap::from([
             (name("web1"), server(AgentCheckState::Works)),
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_balancer_that_cannot_be_read_is_one_fault() {
+    fn unreadable_balancer_is_a_single_fault() {
         let status = BalancerStatus::Unreadable { reason: "no socket".to_owned() };
         let faults = faults(&[name("web1"), name("web2")].into(), &status, &BTreeMap::new());
         assert_eq!(faults, [BalancerFault::Unreadable { reason: "no socket".to_owned() }]);

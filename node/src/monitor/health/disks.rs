@@ -9,7 +9,7 @@ use rustix::fs::StatVfsMountFlags;
 use baton_api::health::Disk;
 
 /// Places beside the data directory in which units, logs, uploads and images lie.
-const PLACES: [&str; 8] = [
+const CHECKED_PATHS: [&str; 8] = [
     "/etc",
     "/var/lib",
     "/var/log",
@@ -21,24 +21,25 @@ const PLACES: [&str; 8] = [
 ];
 
 /// Returns each writable file system once, that of the data directory first.
-pub(super) fn all(data_dir: &Path) -> Vec<Disk> {
-    let device_of = |path: &Path| path.metadata().ok().map(|about| about.dev());
+pub(super) fn usage(data_dir: &Path) -> Vec<Disk> {
+    let device_of = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let mut devices = BTreeSet::new();
-    let disk = |place: &Path| {
-        let device = device_of(place).filter(|device| devices.insert(*device))?;
-        let disk = rustix::fs::statvfs(place)
+    let disk = |path: &Path| {
+        let device = device_of(path).filter(|device| devices.insert(*device))?;
+        let disk = rustix::fs::statvfs(path)
             .ok()
             .filter(|disk| !disk.f_flag.contains(StatVfsMountFlags::RDONLY))?;
-        let real = place.canonicalize().ok()?;
-        let mount = real.ancestors().take_while(|above| device_of(above) == Some(device)).last()?;
+        let real = path.canonicalize().ok()?;
+        let mount =
+            real.ancestors().take_while(|ancestor| device_of(ancestor) == Some(device)).last()?;
         Some(Disk {
             path: mount.display().to_string(),
-            has_data: place == data_dir,
+            has_data: path == data_dir,
             bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             inodes: disk.f_files,
             free_inodes: disk.f_favail,
         })
     };
-    [data_dir].into_iter().chain(PLACES.map(Path::new)).filter_map(disk).collect()
+    [data_dir].into_iter().chain(CHECKED_PATHS.map(Path::new)).filter_map(disk).collect()
 }

@@ -2,7 +2,7 @@
 
 mod balancer;
 mod disks;
-mod reach;
+mod reachability;
 mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,17 +21,17 @@ use baton_rollout::slot::ServerName;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::Board;
-use crate::driver::Scrub;
+use super::MonitorState;
+use crate::driver::ScrubHandle;
 use baton_api::health::{DifferingFile, NodeHealth, ServiceProblem, follower_unit};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
 use baton_host::follower_state;
-use baton_service::fitness::Fitness;
+use baton_service::preflight::PreflightFacts;
 use baton_service::systemd;
-use reach::Target;
+use reachability::DialTarget;
 
 /// Link that exists while the package's timer for reboots is enabled.
 const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
@@ -41,46 +41,46 @@ const RUNNING_UNITS: &str = "/run/systemd/units";
 
 /// Members to which a self-check tries to connect.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Dials {
+pub(crate) enum DialTargets {
     All,
     Only(BTreeSet<String>),
 }
 
 /// Result of a self-check on its way to the node that asked.
 #[derive(Serialize, Deserialize)]
-struct Sent {
+struct SelfCheckResponse {
     /// Wall-clock time of the sender, in milliseconds since 1970.
     at_ms: i64,
     health: NodeHealth,
 }
 
 /// Decodes the answer of another node, and compares its clock with that of this node.
-pub(crate) fn receive(answer: &[u8]) -> Option<NodeHealth> {
-    let Sent { at_ms, health } = serde_json::from_slice(answer).ok()?;
+pub(crate) fn decode_response(response: &[u8]) -> Option<NodeHealth> {
+    let SelfCheckResponse { at_ms, health } = serde_json::from_slice(response).ok()?;
     Some(NodeHealth { clock_ahead_ms: at_ms.saturating_sub(wall_ms()), ..health })
 }
 
 /// Returns the nodes to ask for a self-check. In a large mesh, these are only the neighbors of this node.
-pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
+pub(crate) fn nodes_to_check(node: &Node) -> Vec<(NodeId, String)> {
     let members = node.cluster().members();
     let neighbors = node.connected().chain([node.id()]).collect_set();
-    let asked = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
-    let asked = members.iter().filter(|(id, _)| asked(id));
-    asked.map(|(id, member)| (*id, member.name.to_string())).collect()
+    let queried = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
+    let queried = members.iter().filter(|(id, _)| queried(id));
+    queried.map(|(id, member)| (*id, member.name.to_string())).collect()
 }
 
 /// Self-check that has not run yet, with the parts of the node's state that it needs.
 pub(crate) struct SelfCheck {
     /// Facts that need no further look.
-    known: NodeHealth,
+    partial: NodeHealth,
     config: Arc<Config>,
-    setup: setup::Setup,
-    scrub: Option<Scrub>,
-    targets: Vec<Target>,
+    setup: setup::ExpectedSetup,
+    scrub: Option<ScrubHandle>,
+    targets: Vec<DialTarget>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
     haproxy: HaProxy,
-    readings: BTreeMap<GroupName, BalancerReading>,
+    samples: BTreeMap<GroupName, BalancerReading>,
     adopted: Vec<GroupName>,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -91,19 +91,19 @@ impl SelfCheck {
         node: &Node,
         now: Instant,
         config: &Arc<Config>,
-        board: &Board,
-        dials: &Dials,
+        state: &MonitorState,
+        dials: &DialTargets,
     ) -> Self {
-        let (cluster, own) = (node.cluster(), node.id());
+        let (cluster, local_id) = (node.cluster(), node.id());
         // In a large mesh, each node needs the voters, and few others.
         let needed = |id: &NodeId| {
-            *id != own && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
+            *id != local_id && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
         };
         let targets = cluster.members().iter().filter(|(id, member)| {
             needed(id)
                 && match dials {
-                    Dials::All => true,
-                    Dials::Only(names) => names.contains(member.name.as_str()),
+                    DialTargets::All => true,
+                    DialTargets::Only(names) => names.contains(member.name.as_str()),
                 }
         });
         let unvisited = cluster.groups().iter().filter(|(_, group)| {
@@ -116,7 +116,9 @@ impl SelfCheck {
                 .members
                 .iter()
                 .filter(|(id, _)| group.external_balancer().is_none() || **id == node.id())
-                .filter_map(|(id, it)| Some((cluster.members().get(id)?, it.ports)));
+                .filter_map(|(id, membership)| {
+                    Some((cluster.members().get(id)?, membership.ports))
+                });
             members
                 .flat_map(|(member, ports)| {
                     ports.balanced_slots().map(|slot| slot.with_name(&member.name))
@@ -130,33 +132,36 @@ impl SelfCheck {
             .iter()
             .filter(|(name, _)| config.balancer.groups().any(|(it, _)| it == *name));
         Self {
-            known: NodeHealth {
+            partial: NodeHealth {
                 node: cluster
                     .members()
-                    .get(&own)
-                    .map_or_else(|| own.short(), |it| it.name.to_string()),
-                services: services(node, now, config),
-                remarks: balancer::remarks(node),
+                    .get(&local_id)
+                    .map_or_else(|| local_id.short(), |it| it.name.to_string()),
+                services: unready_services(node, now, config),
+                remarks: balancer::warnings(node),
                 refused_groups: node
                     .group_rejections()
                     .iter()
-                    .map(baton_api::with_todays_names)
+                    .map(baton_api::with_current_names)
                     .collect(),
                 unvisited: unvisited.map(|(name, _)| name.clone()).collect(),
-                undelivered: board.notifier.failures(),
-                notification_errors: board.notifier.errors(),
-                nginx_faults: board.nginx_faults.borrow().clone(),
+                undelivered: state.notifier.failures(),
+                notification_errors: state.notifier.errors(),
+                nginx_faults: state.nginx_errors.borrow().clone(),
                 damaged_releases: damaged_releases(node),
-                lacks_room: board.room.get().is_some_and(|room| room.shortage().is_some()),
+                lacks_room: state
+                    .disk_space
+                    .get()
+                    .is_some_and(|room| room.full_disk_message().is_some()),
                 ..NodeHealth::default()
             },
             config: Arc::clone(config),
-            setup: setup::Setup::new(node, config),
-            scrub: board.scrub.get().cloned(),
-            targets: targets.map(|(_, member)| Target::from(member)).collect(),
+            setup: setup::ExpectedSetup::new(node, config),
+            scrub: state.scrub.get().cloned(),
+            targets: targets.map(|(_, member)| DialTarget::from(member)).collect(),
             all_groups: cluster.groups().keys().cloned().collect(),
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
-            readings: node.agent().report(now).balancers,
+            samples: node.agent().report(now).balancers,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
@@ -167,10 +172,10 @@ impl SelfCheck {
 
     /// Runs the check, and returns the answer to the node that asked.
     pub(crate) async fn run(self) -> Vec<u8> {
-        let reached = join_all(self.targets.iter().map(Target::dial));
+        let reached = join_all(self.targets.iter().map(DialTarget::dial));
         let (reached, balancer) = tokio::join!(
             reached,
-            balancer::problems(&self.haproxy, &self.groups, self.readings, &self.config)
+            balancer::problems(&self.haproxy, &self.groups, self.samples, &self.config)
         );
         let disk = rustix::fs::statvfs(&self.config.data_dir).ok();
         // A unit stays adopted if somebody only deletes it from `node.toml`.
@@ -187,7 +192,7 @@ impl SelfCheck {
             let all = config
                 .groups
                 .keys()
-                .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
+                .map(|group| (group.clone(), PreflightFacts::env_file_problems(&config, group)));
             all.filter(|(_, problems)| !problems.is_empty()).collect_map()
         });
         let (config, groups, setup, scrub) =
@@ -196,7 +201,7 @@ impl SelfCheck {
             (
                 setup.drift(),
                 setup.stopped_sites(),
-                setup.local(&config, &groups),
+                setup.local_setup(&config, &groups),
                 scrub.as_ref().map(differing_files).unwrap_or_default(),
             )
         });
@@ -211,7 +216,7 @@ impl SelfCheck {
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
-            disk_free_inodes: crate::disk::free_inodes(&self.config.data_dir),
+            disk_free_inodes: crate::state_db::free_inodes(&self.config.data_dir),
             addresses: if_addrs::get_if_addrs()
                 .unwrap_or_default()
                 .iter()
@@ -222,12 +227,12 @@ impl SelfCheck {
             followers: follower_state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             adopted,
-            disks: disks::all(&self.config.data_dir),
+            disks: disks::usage(&self.config.data_dir),
             reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink(),
             stopped_followers: self.all_groups.into_iter().filter(has_stopped_follower).collect(),
-            ..self.known
+            ..self.partial
         };
-        serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
+        serde_json::to_vec(&SelfCheckResponse { at_ms: wall_ms(), health }).unwrap_or_default()
     }
 }
 
@@ -241,14 +246,14 @@ fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
 }
 
 /// Blocks.
-fn differing_files(scrub: &Scrub) -> Vec<DifferingFile> {
+fn differing_files(scrub: &ScrubHandle) -> Vec<DifferingFile> {
     let all = scrub.differing_files().into_iter();
     all.map(|(group, path)| DifferingFile { path: path.display().to_string(), group }).collect()
 }
 
 fn has_stopped_follower(group: &GroupName) -> bool {
     let unit = follower_unit(group);
-    Path::new(systemd::UNITS).join(&unit).exists() && !is_running(&unit)
+    Path::new(systemd::UNIT_DIR).join(&unit).exists() && !is_running(&unit)
 }
 
 fn is_running(unit: &str) -> bool {
@@ -256,7 +261,7 @@ fn is_running(unit: &str) -> bool {
 }
 
 /// Returns the services of this node that are not ready.
-fn services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
+fn unready_services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
     let cluster = node.cluster();
     let was_ready = |group: &GroupName| {
         let member = cluster.groups().get(group).and_then(|group| group.members.get(&node.id()));
@@ -271,7 +276,7 @@ fn services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
         };
         let settings =
             config.groups.get(&group).filter(|_| is_dead && systemd::runs_this_process());
-        let failed_unit = settings.map(|settings| settings.unit_of(service.slot).name);
+        let failed_unit = settings.map(|settings| settings.slot_unit(service.slot).name);
         Some(ServiceProblem {
             was_ready: was_ready(&group),
             group: group.to_string(),
@@ -287,10 +292,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_of_another_node_is_compared_with_the_own_one() {
-        let sent = Sent { at_ms: wall_ms() - 60_000, health: NodeHealth::default() };
-        let received = receive(&serde_json::to_vec(&sent).unwrap()).unwrap();
+    fn response_yields_the_clock_offset_of_the_sender() {
+        let sent = SelfCheckResponse { at_ms: wall_ms() - 60_000, health: NodeHealth::default() };
+        let received = decode_response(&serde_json::to_vec(&sent).unwrap()).unwrap();
         assert!((-70_000..=-60_000).contains(&received.clock_ahead_ms), "{received:?}");
-        assert!(receive(b"").is_none(), "an empty answer is none");
+        assert!(decode_response(b"").is_none(), "an empty answer is none");
     }
 }

@@ -4,67 +4,67 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirEntry;
 
 use baton_api::health::LocalSetup;
-use baton_balancer::program;
+use baton_balancer::binary;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_host::config::Config;
-use baton_host::nginx::site_settings::Hop;
-use baton_host::{follower_state, line_files, site};
+use baton_host::nginx::site_settings::NginxHop;
+use baton_host::{follower_state, site, snippet_files};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::document::site::SiteSettings;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
 /// Facts of the log that the comparison needs.
-pub(super) struct Setup {
-    groups: BTreeMap<GroupName, Wanted>,
+pub(super) struct ExpectedSetup {
+    groups: BTreeMap<GroupName, ExpectedGroup>,
     removed: BTreeSet<GroupName>,
 }
 
-struct Wanted {
+struct ExpectedGroup {
     /// Kind for which this server was prepared.
     kind: Option<GroupKind>,
     needs_certbot: bool,
     /// Lines of the group, if this server can read them.
-    lines: Option<ConfigSnippets>,
+    snippets: Option<ConfigSnippets>,
     parts: BTreeSet<SnippetTarget>,
     site: SiteSettings,
-    hops: Vec<Hop>,
+    hops: Vec<NginxHop>,
 }
 
-impl Setup {
+impl ExpectedSetup {
     pub(super) fn new(node: &Node, config: &Config) -> Self {
-        let (cluster, own) = (node.cluster(), node.id());
-        let concerned = cluster
-            .groups()
-            .iter()
-            .filter(|(_, group)| group.members.contains_key(&own) || group.lists_balancer(own));
-        let groups = concerned.map(|(name, group)| {
+        let (cluster, local_id) = (node.cluster(), node.id());
+        let relevant = cluster.groups().iter().filter(|(_, group)| {
+            group.members.contains_key(&local_id) || group.lists_balancer(local_id)
+        });
+        let groups = relevant.map(|(name, group)| {
             let definition = group.settings.definition.as_ref();
             let domains = definition
                 .and_then(|definition| definition.domains.as_ref())
-                .filter(|_| group.lists_balancer(own));
-            let local = config.groups.get(name).and_then(baton_service::effect::kind_of);
-            let wanted = Wanted {
+                .filter(|_| group.lists_balancer(local_id));
+            let local =
+                config.groups.get(name).and_then(baton_service::settings_support::provisioned_kind);
+            let expected = ExpectedGroup {
                 kind: definition
                     .and_then(|definition| definition.layout.kind)
                     .filter(|kind| local == Some(*kind)),
                 needs_certbot: domains.is_some_and(|domains| {
                     !domains.names.is_empty() && !domains.has_own_certificate
                 }),
-                lines: node.snippets(name),
-                parts: group.snippet_targets(own),
+                snippets: node.snippets(name),
+                parts: group.snippet_targets(local_id),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
                 hops: definition
                     .map(|definition| {
-                        crate::monitor::fit::hops(
+                        crate::monitor::definition_preflight::hops(
                             definition,
-                            (group.members.contains_key(&own), group.lists_balancer(own)),
+                            (group.members.contains_key(&local_id), group.lists_balancer(local_id)),
                         )
                     })
                     .unwrap_or_default(),
             };
-            (name.clone(), wanted)
+            (name.clone(), expected)
         });
         let named = config
             .groups
@@ -74,7 +74,7 @@ impl Setup {
         Self {
             groups: groups.collect_map(),
             removed: named
-                .filter(|name| cluster.check_joinable(name, own).is_err())
+                .filter(|name| cluster.check_joinable(name, local_id).is_err())
                 .cloned()
                 .collect_set(),
         }
@@ -82,24 +82,30 @@ impl Setup {
 
     /// Returns what is missing or differs for each group. Blocks.
     pub(super) fn drift(&self) -> BTreeMap<GroupName, Vec<String>> {
-        let all = self.groups.iter().map(|(group, wanted)| (group.clone(), wanted.drift(group)));
+        let all =
+            self.groups.iter().map(|(group, expected)| (group.clone(), expected.drift(group)));
         all.filter(|(_, names)| !names.is_empty()).collect_map()
     }
 
     /// Returns the sites of files whose nginx does not run. Without a probe, nothing else shows that. Blocks.
     pub(super) fn stopped_sites(&self) -> Vec<GroupName> {
-        let sites =
-            self.groups.iter().filter(|(_, wanted)| wanted.kind.is_some_and(GroupKind::is_site));
+        let sites = self
+            .groups
+            .iter()
+            .filter(|(_, expected)| expected.kind.is_some_and(GroupKind::is_site));
         let sites = Vec::from_iter(sites.map(|(group, _)| group.clone()));
-        if sites.is_empty() || runs_nginx() { Vec::new() } else { sites }
+        if sites.is_empty() || is_nginx_running() { Vec::new() } else { sites }
     }
 
     /// Blocks.
-    pub(super) fn local(&self, config: &Config, all_groups: &[GroupName]) -> LocalSetup {
-        let lines = self.groups.iter().filter_map(|(group, wanted)| {
-            let stored = wanted.lines.as_ref()?;
+    pub(super) fn local_setup(&self, config: &Config, all_groups: &[GroupName]) -> LocalSetup {
+        let lines = self.groups.iter().filter_map(|(group, expected)| {
+            let stored = expected.snippets.as_ref()?;
             let paths = Vec::from_iter(
-                line_files::here(group).0.into_keys().filter(|path| !stored.0.contains_key(path)),
+                snippet_files::read_local(group)
+                    .0
+                    .into_keys()
+                    .filter(|path| !stored.0.contains_key(path)),
             );
             (!paths.is_empty()).then(|| (group.clone(), paths))
         });
@@ -117,7 +123,7 @@ impl Setup {
 }
 
 /// Looks at the processes only if systemd does not run nginx, which a person may have started in another way.
-fn runs_nginx() -> bool {
+fn is_nginx_running() -> bool {
     let is_nginx = |process: DirEntry| {
         std::fs::read(process.path().join("comm")).is_ok_and(|name| name == b"nginx\n")
     };
@@ -125,30 +131,33 @@ fn runs_nginx() -> bool {
         || std::fs::read_dir("/proc").map_or(true, |processes| processes.flatten().any(is_nginx))
 }
 
-impl Wanted {
+impl ExpectedGroup {
     fn drift(&self, group: &GroupName) -> Vec<String> {
         let (is_site, is_php) =
             (self.kind.is_some_and(GroupKind::is_site), self.kind == Some(GroupKind::Php));
-        let programs = [
+        let binaries = [
             self.kind.map(|kind| if is_site { "nginx" } else { kind.name() }),
             self.needs_certbot.then_some("certbot"),
         ];
-        let programs = programs.into_iter().flatten().filter(|name| program::named(name).is_none());
+        let binaries = binaries.into_iter().flatten().filter(|name| binary::find(name).is_none());
         let php = (is_php && site::php_fpm().is_none()).then_some("php-fpm");
         let files =
             [is_site.then(|| site::nginx_file(group)), is_php.then(|| site::pool_file(group))];
-        let lines = self.lines.iter().filter(|lines| !lines.0.is_empty()).flat_map(|lines| {
+        let lines = self.snippets.iter().filter(|lines| !lines.0.is_empty()).flat_map(|lines| {
             [
-                line_files::differing(group, &lines.for_targets(&self.parts)),
-                line_files::withdrawn(group, lines),
+                snippet_files::differing_paths(group, &lines.for_targets(&self.parts)),
+                snippet_files::obsolete_paths(group, lines),
             ]
             .concat()
         });
-        let settings =
-            self.hops.iter().flat_map(|hop| hop.differing(group, &self.site)).map(|(path, _)| path);
+        let settings = self
+            .hops
+            .iter()
+            .flat_map(|hop| hop.outdated_files(group, &self.site))
+            .map(|(path, _)| path);
         let files =
             files.into_iter().flatten().filter(|file| !file.exists()).chain(lines).chain(settings);
-        programs
+        binaries
             .chain(php)
             .map(str::to_owned)
             .chain(files.map(|file| file.display().to_string()))

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 /// Failed attempt.
 #[derive(Debug)]
-pub(super) struct Undelivered {
+pub(super) struct DeliveryError {
     /// Cause, which all members can read.
-    pub(super) why: String,
-    pub(super) kind: Kind,
+    pub(super) reason: String,
+    pub(super) kind: DeliveryErrorKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum DeliveryErrorKind {
     /// The destination is down or out of reach, so that later messages would fail, too.
     Unreachable,
     /// The destination asks for this pause.
@@ -19,23 +19,23 @@ pub(super) enum Kind {
     /// The destination has got the message, and failed. The message may be the cause.
     Failed,
     /// The destination will never take this message.
-    Refused,
+    Rejected,
 }
 
-impl Kind {
+impl DeliveryErrorKind {
     /// Returns what the status of an answer means, and the pause that the answer asks for.
-    pub(super) fn of_status(status: u16, pause: Option<Duration>) -> Self {
-        match (status, pause) {
-            (429 | 503, Some(pause)) => Self::Busy(pause),
+    pub(super) fn from_status(status: u16, retry_after: Option<Duration>) -> Self {
+        match (status, retry_after) {
+            (429 | 503, Some(retry_after)) => Self::Busy(retry_after),
             (408 | 425 | 429 | 502..=504, _) => Self::Unreachable,
             (500.., _) => Self::Failed,
-            _ => Self::Refused,
+            _ => Self::Rejected,
         }
     }
 }
 
-impl From<String> for Undelivered {
-    fn from(why: String) -> Self {
-        Self { why, kind: Kind::Unreachable }
+impl From<String> for DeliveryError {
+    fn from(reason: String) -> Self {
+        Self { reason, kind: DeliveryErrorKind::Unreachable }
     }
 }

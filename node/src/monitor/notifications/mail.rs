@@ -11,9 +11,9 @@ use reqwest::Url;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
-use super::failure::{Kind, Undelivered};
-use super::message::Message;
-use baton_api::http_client::{cause, trusted_certificates};
+use super::failure::{DeliveryError, DeliveryErrorKind};
+use super::message::NotificationMessage;
+use baton_api::http_client::{root_cause, trusted_certificates};
 use baton_host::config::EmailConfig;
 
 /// Message with all that a mail server asks for.
@@ -29,7 +29,7 @@ impl Mail {
         match self.attempt(server.clone().credentials(login)).await {
             // A relay that knows its clients by their address offers no login. One that needs a login refuses the message.
             Err(error)
-                if error.is_client() && cause(&error).contains("authentication mechanism") =>
+                if error.is_client() && root_cause(&error).contains("authentication mechanism") =>
             {
                 self.attempt(server).await
             }
@@ -47,7 +47,10 @@ impl Mail {
 }
 
 /// Delivers a message. Dropping the future stops the attempt.
-pub(super) async fn send(config: &EmailConfig, message: &Message<'_>) -> Result<(), Undelivered> {
+pub(super) async fn send(
+    config: &EmailConfig,
+    message: &NotificationMessage<'_>,
+) -> Result<(), DeliveryError> {
     let address = |text: &String| {
         text.trim_matches(['<', '>']).parse::<Address>().map_err(|error| format!("{text}: {error}"))
     };
@@ -59,21 +62,21 @@ pub(super) async fn send(config: &EmailConfig, message: &Message<'_>) -> Result<
     let mut sent = mail.deliver(server.clone()).await;
     if let Err(error) = &sent
         && !needs_tls(config)
-        && !greets(server.clone()).await
-        && greets(server.clone().tls(Tls::None)).await
+        && !can_connect(server.clone()).await
+        && can_connect(server.clone().tls(Tls::None)).await
     {
-        tracing::warn!(error = cause(error), "STARTTLS fails, so the mail is not encrypted");
+        tracing::warn!(error = root_cause(error), "STARTTLS fails, so the mail is not encrypted");
         sent = mail.deliver(server.tls(Tls::None)).await;
     }
     sent.map_err(|error| {
         let kind = match (error.is_permanent(), error.status().map(u16::from)) {
             // These are about the connection or the login, whatever the message is. A new password file helps.
-            (_, Some(421 | 530 | 534 | 535)) => Kind::Unreachable,
-            (true, _) => Kind::Refused,
-            (false, None) if !error.is_client() => Kind::Unreachable,
-            (false, _) => Kind::Failed,
+            (_, Some(421 | 530 | 534 | 535)) => DeliveryErrorKind::Unreachable,
+            (true, _) => DeliveryErrorKind::Rejected,
+            (false, None) if !error.is_client() => DeliveryErrorKind::Unreachable,
+            (false, _) => DeliveryErrorKind::Failed,
         };
-        Undelivered { why: format!("the mail server: {}", cause(&error)), kind }
+        DeliveryError { reason: format!("the mail server: {}", root_cause(&error)), kind }
     })
 }
 
@@ -82,7 +85,7 @@ fn needs_tls(config: &EmailConfig) -> bool {
     config.login.is_some() || Url::parse(&config.server).is_ok_and(|url| url.scheme() == "smtps")
 }
 
-async fn greets(server: AsyncSmtpTransportBuilder) -> bool {
+async fn can_connect(server: AsyncSmtpTransportBuilder) -> bool {
     server.build::<Tokio1Executor>().test_connection().await.is_ok_and(|greets| greets)
 }
 
@@ -98,12 +101,12 @@ fn transport(
         (_, false) => (Tls::Opportunistic(tls(host, false)?), 25),
     };
     // Mail servers refuse a client that calls itself localhost. A path in the address gives another name.
-    let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = Some(url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
     let transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host)
         .port(url.port().unwrap_or(port))
         .tls(tls)
-        .hello_name(ClientId::Domain(name.unwrap_or(own)));
+        .hello_name(ClientId::Domain(name.unwrap_or(hostname)));
     let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let (user, password) = match (&config.login, url.password()) {
         (Some((user, path)), _) => {
@@ -120,7 +123,9 @@ fn transport(
 
 fn tls(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
     // One certificate that cannot be parsed must not cost all the others.
-    let is_usable = |it: &CertificateDer<'static>| RootCertStore::empty().add(it.clone()).is_ok();
+    let is_usable = |certificate: &CertificateDer<'static>| {
+        RootCertStore::empty().add(certificate.clone()).is_ok()
+    };
     let trusted = trusted_certificates()
         .into_iter()
         .filter(is_usable)
@@ -130,5 +135,5 @@ fn tls(host: &str, is_verified: bool) -> Result<TlsParameters, String> {
         .fold(builder, |builder, it| builder.add_root_certificate(it))
         .dangerous_accept_invalid_certs(!is_verified)
         .build_rustls()
-        .map_err(|error| cause(&error))
+        .map_err(|error| root_cause(&error))
 }

@@ -11,7 +11,7 @@ use baton_host::config::{EmailConfig, WebhookFormat};
 
 /// Event, and where it comes from.
 #[derive(Debug, Serialize)]
-pub(super) struct Message<'a> {
+pub(super) struct NotificationMessage<'a> {
     /// Name of the mesh.
     pub(super) mesh: String,
     /// Server that sends the message.
@@ -20,7 +20,7 @@ pub(super) struct Message<'a> {
     pub(super) event: &'a MonitorEvent,
 }
 
-impl Message<'_> {
+impl NotificationMessage<'_> {
     /// Returns the message in one line.
     pub(super) fn title(&self) -> String {
         format!("[{}] {}", self.mesh, self.event.summary).replace(char::is_control, " ")
@@ -71,7 +71,7 @@ impl Message<'_> {
         let lines = [
             format!("From: baton <{from}>"),
             format!("To: {}", to.join(", ")),
-            format!("Subject: {}", header_text(&self.title())),
+            format!("Subject: {}", encode_header(&self.title())),
             format!("Date: {date}"),
             format!("Message-ID: <{id}@{domain}>"),
             "Auto-Submitted: auto-generated".to_owned(),
@@ -86,7 +86,7 @@ impl Message<'_> {
 }
 
 /// Encodes text for a header, unless it is ASCII. RFC 2047 allows 75 bytes for each encoded word.
-fn header_text(text: &str) -> String {
+fn encode_header(text: &str) -> String {
     if text.is_ascii() {
         return text.to_owned();
     }
@@ -105,11 +105,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_a_service_neither_alerts_a_channel_nor_adds_a_header() {
+    fn service_output_cannot_alert_a_channel_or_inject_a_header() {
         let event =
             MonitorEvent::new(EventKind::RolledBack, "r7", UnixTime(0), "x\r\nBcc: a@b".to_owned());
         let event = MonitorEvent { detail: Some("``` <!channel>".to_owned()), ..event };
-        let message = Message { mesh: "acme".to_owned(), sender: "web1".to_owned(), event: &event };
+        let message = NotificationMessage {
+            mesh: "acme".to_owned(),
+            sender: "web1".to_owned(),
+            event: &event,
+        };
         let slack = message.json(WebhookFormat::Slack);
         assert_eq!(slack["text"], ":warning: [acme] x  Bcc: a@b\n```\n''' &lt;!channel&gt;\n```");
         let (to, from) = (vec!["ops@example.org".to_owned()], "baton@example.org".to_owned());

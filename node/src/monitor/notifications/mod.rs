@@ -5,10 +5,10 @@
 //! * `message`: an event as JSON and as an e-mail; `send`, `mail`: one attempt to deliver it; `failure`: how that can fail
 //! * `places`: where a restart goes on
 
+mod checkpoints;
 mod failure;
 mod mail;
 mod message;
-mod places;
 mod send;
 
 use std::collections::BTreeMap;
@@ -26,40 +26,40 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Monitor;
-use baton_api::monitoring::Trial;
+use baton_api::monitoring::NotificationTestResult;
 use baton_host::clock;
-use baton_host::config::{Channel, Config, NotificationConfig};
-use failure::{Kind, Undelivered};
-use message::Message;
-use places::Places;
+use baton_host::config::{Config, NotificationChannel, NotificationConfig};
+use checkpoints::Checkpoints;
+use failure::{DeliveryError, DeliveryErrorKind};
+use message::NotificationMessage;
 
 /// Pauses between the attempts to send a notification.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 
 /// Time for which a notification is repeated.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(3_600);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Failures of a destination on one notification after which the next ones no longer wait for it.
-const FAILURES_IN_ORDER: usize = 3;
+const IN_ORDER_FAILURES_MAX: usize = 3;
 
 /// Notifications of a destination that are repeated beside later ones.
-const ASIDE_MAX: usize = 16;
+const BACKGROUND_RETRIES_MAX: usize = 16;
 
 /// Seconds after which an event is no news, as after the return of a server that was off.
-const STALE_AFTER: u64 = 2 * 3_600;
+const EVENT_TTL_SECS: u64 = 2 * 3_600;
 
 /// Time in which a daemon that has started finds the events of its absence.
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(30);
+const CATCH_UP_DURATION: Duration = Duration::from_secs(30);
 
 /// Time to wait for a leader. Then this node sends by itself, and people may get the notification twice.
-const LEADER_WITHIN: Duration = Duration::from_secs(15);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Pause between two questions to the leader.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Deliveries to one destination since the daemon's start.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Deliveries {
+pub(crate) struct DeliveryStats {
     pub(crate) sent: u64,
     pub(crate) failed: u64,
     /// Error of the last attempt, until any node has sent that notification.
@@ -70,13 +70,13 @@ pub(crate) struct Deliveries {
 #[derive(Clone, Debug)]
 pub(crate) struct Notifier {
     destinations: Arc<BTreeMap<String, NotificationConfig>>,
-    deliveries: Arc<Mutex<BTreeMap<String, Deliveries>>>,
+    deliveries: Arc<Mutex<BTreeMap<String, DeliveryStats>>>,
 }
 
 impl Notifier {
     pub(crate) fn new(config: &Config) -> Self {
         let names = config.notifications.keys();
-        let deliveries = names.map(|name| (name.clone(), Deliveries::default())).collect_map();
+        let deliveries = names.map(|name| (name.clone(), DeliveryStats::default())).collect_map();
         Self {
             destinations: Arc::new(config.notifications.clone()),
             deliveries: Arc::new(Mutex::new(deliveries)),
@@ -84,7 +84,7 @@ impl Notifier {
     }
 
     /// Returns the deliveries to each destination.
-    pub(crate) fn deliveries(&self) -> MutexGuard<'_, BTreeMap<String, Deliveries>> {
+    pub(crate) fn deliveries(&self) -> MutexGuard<'_, BTreeMap<String, DeliveryStats>> {
         self.deliveries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -106,74 +106,83 @@ impl Notifier {
 
     /// Sends events until the node ends.
     pub(crate) async fn run(self, monitor: Monitor) {
-        join_all(self.destinations.iter().map(|it| self.serve(&monitor, it))).await;
+        join_all(self.destinations.iter().map(|it| self.run_destination(&monitor, it))).await;
     }
 
     /// Sends a test message to each destination.
-    pub(crate) async fn try_all(&self, monitor: &Monitor, person: &str) -> Vec<Trial> {
+    pub(crate) async fn send_test(
+        &self,
+        monitor: &Monitor,
+        user: &str,
+    ) -> Vec<NotificationTestResult> {
         let now = clock::wall();
-        let summary = format!("{person} is testing this destination");
+        let summary = format!("{user} is testing this destination");
         let event = MonitorEvent::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
         let trial = async |destination: Destination<'_>| {
-            let error = self.attempt(monitor, destination, &event).await.err().map(|it| it.why);
-            Trial { destination: destination.0.clone(), error }
+            let error = self.attempt(monitor, destination, &event).await.err().map(|it| it.reason);
+            NotificationTestResult { destination: destination.0.clone(), error }
         };
         join_all(self.destinations.iter().map(trial)).await
     }
 
-    async fn serve(&self, monitor: &Monitor, destination @ (name, config): Destination<'_>) {
-        monitor.events.note_listener();
-        let (started, mut last) = (Instant::now(), monitor.events.notified(name));
-        let places = Arc::new(Places::begin(monitor, name, last).await);
-        let mut aside = JoinSet::new();
+    async fn run_destination(
+        &self,
+        monitor: &Monitor,
+        destination @ (name, config): Destination<'_>,
+    ) {
+        monitor.events.register_listener();
+        let (started, mut last) = (Instant::now(), monitor.events.last_notified(name));
+        let checkpoints = Arc::new(Checkpoints::new(monitor, name, last).await);
+        let mut retries = JoinSet::new();
         loop {
             let next = monitor.events.next(last).await;
-            places.open(next.id);
-            let place = std::mem::replace(&mut last, next.id);
+            checkpoints.open(next.id);
+            let checkpoint = std::mem::replace(&mut last, next.id);
             // The time of an event comes from the leader's clock. Only a node that catches up may have found an old one.
-            let since = if started.elapsed() < CATCHES_UP_WITHIN {
+            let since = if started.elapsed() < CATCH_UP_DURATION {
                 next.event.at
             } else {
-                next.id.found_at()
+                next.id.detected_at()
             };
-            let is_over = if !config.events.contains(&next.event.kind) {
+            let is_done = if !config.events.contains(&next.event.kind) {
                 true
-            } else if clock::wall().0.saturating_sub(since.0) > STALE_AFTER {
-                tell_dropped(name, &next.event, "it is too old");
+            } else if clock::wall().0.saturating_sub(since.0) > EVENT_TTL_SECS {
+                log_dropped(name, &next.event, "it is too old");
                 true
             } else {
-                self.deliver(monitor, destination, &next.event, FAILURES_IN_ORDER).await
+                self.deliver(monitor, destination, &next.event, IN_ORDER_FAILURES_MAX).await
             };
-            if is_over {
-                places.close(place).await;
+            if is_done {
+                checkpoints.close(checkpoint).await;
                 continue;
             }
-            if aside.len() >= ASIDE_MAX {
-                aside.join_next().await;
+            if retries.len() >= BACKGROUND_RETRIES_MAX {
+                retries.join_next().await;
             }
-            let (this, monitor, places) = (self.clone(), monitor.clone(), Arc::clone(&places));
+            let (notifier, monitor, checkpoints) =
+                (self.clone(), monitor.clone(), Arc::clone(&checkpoints));
             let (name, config, event) = (name.clone(), config.clone(), next.event.clone());
-            aside.spawn(async move {
-                this.deliver(&monitor, (&name, &config), &event, usize::MAX).await;
-                places.close(place).await;
+            retries.spawn(async move {
+                notifier.deliver(&monitor, (&name, &config), &event, usize::MAX).await;
+                checkpoints.close(checkpoint).await;
             });
         }
     }
 
     /// Returns `true` once any node has sent the event, or this one has given up. Returns `false` after the destination has failed on
-    /// the event `patience` times.
+    /// the event `max_failures` times.
     async fn deliver(
         &self,
         monitor: &Monitor,
         destination: Destination<'_>,
         event: &MonitorEvent,
-        patience: usize,
+        max_failures: usize,
     ) -> bool {
         let id = NotificationId::new(&destination.1.channel.identity(), &event.key);
-        let (mut retry, mut failures) = (RETRY, 0);
+        let (mut retry, mut failures) = (RETRY_BACKOFF, 0);
         let attempts = async {
-            while wait_for_turn(monitor, id, event.kind).await {
-                let Err(Undelivered { why, kind }) =
+            while wait_for_claim(monitor, id, event.kind).await {
+                let Err(DeliveryError { reason: why, kind }) =
                     self.attempt(monitor, destination, event).await
                 else {
                     monitor.claim(NotificationClaim::Sent(id)).await;
@@ -186,15 +195,15 @@ impl Notifier {
                 );
                 match kind {
                     // Until the claim runs out, the other nodes keep the pause, too.
-                    Kind::Busy(pause) => sleep(pause.min(GIVE_UP_AFTER)).await,
+                    DeliveryErrorKind::Busy(pause) => sleep(pause.min(DELIVERY_TIMEOUT)).await,
                     // Another node may get through, for example from an address that the destination allows.
                     _ => _ = monitor.claim(NotificationClaim::Failed(id)).await,
                 }
-                failures += usize::from(kind == Kind::Failed);
-                if kind == Kind::Refused {
-                    tell_dropped(destination.0, event, "the destination refuses it");
+                failures += usize::from(kind == DeliveryErrorKind::Failed);
+                if kind == DeliveryErrorKind::Rejected {
+                    log_dropped(destination.0, event, "the destination refuses it");
                     return true;
-                } else if failures >= patience {
+                } else if failures >= max_failures {
                     return false;
                 }
                 sleep(retry.fail()).await;
@@ -205,8 +214,8 @@ impl Notifier {
             }
             true
         };
-        timeout(GIVE_UP_AFTER, attempts).await.unwrap_or_else(|_| {
-            tell_dropped(destination.0, event, "it has failed for an hour");
+        timeout(DELIVERY_TIMEOUT, attempts).await.unwrap_or_else(|_| {
+            log_dropped(destination.0, event, "it has failed for an hour");
             true
         })
     }
@@ -216,23 +225,25 @@ impl Notifier {
         monitor: &Monitor,
         (name, config): Destination<'_>,
         event: &MonitorEvent,
-    ) -> Result<(), Undelivered> {
-        let message = monitor.node.look(|this, _| {
-            let mesh = this.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
-            (mesh, this.cluster().node_name(this.id()))
+    ) -> Result<(), DeliveryError> {
+        let message = monitor.node.inspect(|notifier, _| {
+            let mesh =
+                notifier.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
+            (mesh, notifier.cluster().node_name(notifier.id()))
         });
         let (mesh, sender) = message.await.ok_or_else(|| "the node is shutting down".to_owned())?;
-        let message = Message { mesh, sender, event };
+        let message = NotificationMessage { mesh, sender, event };
         let sent = timeout(SEND_TIMEOUT, send::send(&config.channel, &message)).await;
         let kind = match config.channel {
-            Channel::Command(_) => Kind::Failed,
-            _ => Kind::Unreachable,
+            NotificationChannel::Command(_) => DeliveryErrorKind::Failed,
+            _ => DeliveryErrorKind::Unreachable,
         };
-        let late = |_| Err(Undelivered { why: format!("no answer within {SEND_TIMEOUT:?}"), kind });
+        let late =
+            |_| Err(DeliveryError { reason: format!("no answer within {SEND_TIMEOUT:?}"), kind });
         let sent = sent.unwrap_or_else(late);
         if let Some(deliveries) = self.deliveries().get_mut(name) {
             *(if sent.is_ok() { &mut deliveries.sent } else { &mut deliveries.failed }) += 1;
-            deliveries.error = sent.as_ref().err().map(|it| it.why.clone());
+            deliveries.error = sent.as_ref().err().map(|it| it.reason.clone());
         }
         sent
     }
@@ -240,23 +251,25 @@ impl Notifier {
 
 type Destination<'a> = (&'a String, &'a NotificationConfig);
 
-fn tell_dropped(destination: &str, event: &MonitorEvent, why: &str) {
-    tracing::error!(destination, "dropped a notification, because {why}: {}", event.summary);
+fn log_dropped(destination: &str, event: &MonitorEvent, reason: &str) {
+    tracing::error!(destination, "dropped a notification, because {reason}: {}", event.summary);
 }
 
 /// Waits until this node may send a notification. Returns `false` if another one has sent it.
-async fn wait_for_turn(monitor: &Monitor, id: NotificationId, kind: EventKind) -> bool {
-    let mut answered_at = Instant::now();
+async fn wait_for_claim(monitor: &Monitor, id: NotificationId, kind: EventKind) -> bool {
+    let mut last_response_at = Instant::now();
     loop {
         match monitor.claim(NotificationClaim::Wanted(id)).await {
             Some(ClaimResponse::Send) => return true,
             Some(ClaimResponse::Done) => return false,
-            Some(ClaimResponse::Wait) => answered_at = Instant::now(),
-            None if kind == EventKind::QuorumLost || answered_at.elapsed() >= LEADER_WITHIN => {
+            Some(ClaimResponse::Wait) => last_response_at = Instant::now(),
+            None if kind == EventKind::QuorumLost
+                || last_response_at.elapsed() >= LEADER_TIMEOUT =>
+            {
                 return true;
             }
             None => {}
         }
-        sleep(ASK_EVERY).await;
+        sleep(CLAIM_INTERVAL).await;
     }
 }

@@ -3,34 +3,37 @@
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use tokio::process::Command;
 
-use super::failure::{Kind, Undelivered};
+use super::failure::{DeliveryError, DeliveryErrorKind};
 use super::mail;
-use super::message::Message;
+use super::message::NotificationMessage;
 use baton_api::http_client;
-use baton_host::config::{Channel, WebhookFormat};
+use baton_host::config::{NotificationChannel, WebhookFormat};
 use baton_service::command;
-use baton_service::secrets::Secrets;
+use baton_service::secrets::SecretRedactor;
 
 /// Longest reason of a destination that is shown.
 const REASON_BYTES_MAX: usize = 64;
 
 /// Delivers a message. Dropping the future stops the attempt.
-pub(super) async fn send(channel: &Channel, message: &Message<'_>) -> Result<(), Undelivered> {
+pub(super) async fn send(
+    channel: &NotificationChannel,
+    message: &NotificationMessage<'_>,
+) -> Result<(), DeliveryError> {
     match channel {
-        Channel::Webhook { address, format, headers } => {
-            post(address, *format, headers, message).await
+        NotificationChannel::Webhook { address, format, headers } => {
+            post_webhook(address, *format, headers, message).await
         }
-        Channel::Email(config) => mail::send(config, message).await,
-        Channel::Command(words) => run(words, message).await,
+        NotificationChannel::Email(config) => mail::send(config, message).await,
+        NotificationChannel::Command(argv) => run_command(argv, message).await,
     }
 }
 
-async fn post(
+async fn post_webhook(
     address: &str,
     format: WebhookFormat,
     headers: &[String],
-    message: &Message<'_>,
-) -> Result<(), Undelivered> {
+    message: &NotificationMessage<'_>,
+) -> Result<(), DeliveryError> {
     let mut fields = HeaderMap::new();
     for header in headers {
         // The value may be a secret, so the error does not quote it.
@@ -44,26 +47,29 @@ async fn post(
     fields.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
     let request =
         http_client::client()?.post(address).headers(fields).body(message.json(format).to_string());
-    let answer = request.send().await.map_err(http_client::reason)?;
+    let response = request.send().await.map_err(http_client::describe_error)?;
     // A redirect counts as a failure, because nothing was delivered.
-    if answer.status().is_success() {
+    if response.status().is_success() {
         return Ok(());
     }
-    let status = answer.status().as_u16();
-    let kind = Kind::of_status(status, http_client::retry_after(answer.headers()));
-    let said = http_client::text(answer).await.unwrap_or_default();
-    let reason = reason_in(&said).map(|it| format!(" ({it})")).unwrap_or_default();
-    Err(Undelivered { why: format!("the server answers with status {status}{reason}"), kind })
+    let status = response.status().as_u16();
+    let kind = DeliveryErrorKind::from_status(status, http_client::retry_after(response.headers()));
+    let body = http_client::read_text(response).await.unwrap_or_default();
+    let reason = safe_reason(&body).map(|it| format!(" ({it})")).unwrap_or_default();
+    Err(DeliveryError { reason: format!("the server answers with status {status}{reason}"), kind })
 }
 
 /// Returns a reason as Slack gives one, such as `channel_is_archived`. Any other text may repeat the secret address.
-fn reason_in(body: &str) -> Option<&str> {
+fn safe_reason(body: &str) -> Option<&str> {
     let is_word = |text: &&str| text.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
-    Some(body.trim()).filter(|it| (1..=REASON_BYTES_MAX).contains(&it.len())).filter(is_word)
+    Some(body.trim()).filter(|text| (1..=REASON_BYTES_MAX).contains(&text.len())).filter(is_word)
 }
 
-async fn run(words: &[String], message: &Message<'_>) -> Result<(), Undelivered> {
-    let [program, arguments @ ..] = words else { return Ok(()) };
+async fn run_command(
+    argv: &[String],
+    message: &NotificationMessage<'_>,
+) -> Result<(), DeliveryError> {
+    let [program, arguments @ ..] = argv else { return Ok(()) };
     let detail = message.event.detail.clone().unwrap_or_default().replace('\0', " ");
     let mut command = Command::new(program);
     command
@@ -72,16 +78,16 @@ async fn run(words: &[String], message: &Message<'_>) -> Result<(), Undelivered>
         .env("BATON_SUMMARY", message.title())
         .env("BATON_DETAIL", detail)
         .env("BATON_JSON", message.json(WebhookFormat::Event).to_string());
-    let ended = command::run_logged(command, &Secrets::default())
+    let output = command::run_logged(command, &SecretRedactor::default())
         .await
         .map_err(|error| format!("{program}: {error}"))?;
     // Everybody in the mesh can read the error, and the output may contain a secret.
     let failed = || {
         let why = format!(
             "{program} has ended with {}; its output is in journalctl -u baton",
-            ended.status
+            output.status
         );
-        Undelivered { why, kind: Kind::Failed }
+        DeliveryError { reason: why, kind: DeliveryErrorKind::Failed }
     };
-    ended.status.success().then_some(()).ok_or_else(failed)
+    output.status.success().then_some(()).ok_or_else(failed)
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Observations;
-use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem};
+use baton_api::problems::{Problem, ProblemKind};
 use baton_api::view::GroupView;
 use baton_host::config::BalancerKind;
 use baton_rollout::legacy_text;
@@ -14,44 +14,50 @@ use baton_rollout::legacy_text;
 pub const UNREADABLE: &str = "unreadable";
 
 /// Leaves one problem for each such balancer: the leader and the self-check both find it. If its site is down too, that has the same fix.
-pub fn join_duplicates(found: &mut Vec<Finding>) {
+pub fn merge_duplicates(problems: &mut Vec<Problem>) {
     let mut fixes = BTreeMap::new();
-    found.retain(|finding| {
-        let place = (finding.group.clone(), finding.servers.clone());
+    problems.retain(|finding| {
+        let key = (finding.group.clone(), finding.servers.clone());
         finding.topic != UNREADABLE
-            || (!fixes.contains_key(&place)
-                && fixes.insert(place, finding.fixes.first().cloned()).is_none())
+            || (!fixes.contains_key(&key)
+                && fixes.insert(key, finding.fixes.first().cloned()).is_none())
     });
-    for site in found.iter_mut().filter(|finding| finding.kind == FindingKind::Site) {
+    for site in problems.iter_mut().filter(|finding| finding.kind == ProblemKind::Site) {
         let fix = fixes.get(&(site.group.clone(), site.servers.clone())).cloned().flatten();
         site.fixes.splice(..0, fix);
     }
 }
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
-pub fn check(seen: &Observations) -> Vec<Finding> {
-    let nodes = seen.health.nodes.iter();
+pub fn check(observations: &Observations) -> Vec<Problem> {
+    let nodes = observations.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
-    let findings = problems.filter(|(_, it)| !is_consequence(seen, it));
-    findings.map(|(node, problem)| judge(seen, node, problem)).chain(remarks(seen, false)).collect()
+    let findings = problems.filter(|(_, it)| !is_consequence(observations, it));
+    findings
+        .map(|(node, problem)| to_problem(observations, node, problem))
+        .chain(config_warnings(observations, false))
+        .collect()
 }
 
 /// Names the lines of a balancer's configuration that work against baton: those that may be what a person wants, or the others.
-pub fn remarks(seen: &Observations, may_be_meant: bool) -> impl Iterator<Item = Finding> {
-    seen.health.nodes.iter().flat_map(move |node| {
-        let own = node.remarks.iter().filter(move |it| it.may_be_meant == may_be_meant);
-        own.map(|it| {
-            FindingKind::Balancer
-                .of_server(&node.node, &it.problem)
-                .in_group(&it.group)
-                .about(&it.problem)
-                .fix(Fix::manual(&it.fix))
+pub fn config_warnings(
+    observations: &Observations,
+    may_be_intended: bool,
+) -> impl Iterator<Item = Problem> {
+    observations.health.nodes.iter().flat_map(move |node| {
+        let matching = node.remarks.iter().filter(move |it| it.may_be_meant == may_be_intended);
+        matching.map(|warning| {
+            ProblemKind::Balancer
+                .for_server(&node.node, &warning.problem)
+                .in_group(&warning.group)
+                .with_topic(&warning.problem)
+                .with_fix(Fix::manual(&warning.fix))
         })
     })
 }
 
 /// Explains why a server is out of service, if its service is ready and HAProxy's own check has taken it down.
-pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Finding> {
+pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Problem> {
     let edit = format!(
         "on {}, correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect, open the service's port on {server}",
         group.watchers.join(", ")
@@ -60,44 +66,50 @@ pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Fin
         Fix::apply_haproxy(&group.name).on(balancer).hint("after a change of its address")
     });
     let finding =
-        FindingKind::Balancer.of_server(server, format!("the service is ready, but {reason}"));
-    legacy_text::fails_check(reason)
-        .then(|| finding.in_group(&group.name).about("check").fix(Fix::manual(edit)).fixes(writes))
+        ProblemKind::Balancer.for_server(server, format!("the service is ready, but {reason}"));
+    legacy_text::fails_check(reason).then(|| {
+        finding
+            .in_group(&group.name)
+            .with_topic("check")
+            .with_fix(Fix::manual(edit))
+            .with_fixes(writes)
+    })
 }
 
 /// Names the faults that nginx has logged.
-pub fn nginx_faults(seen: &Observations) -> Vec<Finding> {
-    let all = seen
+pub fn nginx_faults(observations: &Observations) -> Vec<Problem> {
+    let all = observations
         .health
         .nodes
         .iter()
         .flat_map(|node| node.nginx_faults.iter().map(move |fault| (&node.node, fault)));
     let findings = all.map(|(server, (group, message))| {
-        FindingKind::Nginx
-            .of_group(group.as_str(), format!("nginx on {server} fails requests: {message}"))
-            .on(server)
-            .fix(Fix::logs(group).hint("for its lines"))
+        ProblemKind::Nginx
+            .for_group(group.as_str(), format!("nginx on {server} fails requests: {message}"))
+            .on_server(server)
+            .with_fix(Fix::logs(group).hint("for its lines"))
     });
     findings.collect()
 }
 
 /// Names the backends whose own HTTP check takes all servers out in a shared failure.
-pub fn http_checks(seen: &Observations) -> impl Iterator<Item = String> {
-    let groups = seen.status.groups.iter().filter(|it| it.has_http_check && it.members > 1);
+pub fn http_checks(observations: &Observations) -> impl Iterator<Item = String> {
+    let groups = observations.status.groups.iter().filter(|it| it.has_http_check && it.members > 1);
     groups.map(|GroupView { name, .. }| format!("{name}: HAProxy has an HTTP check of its own. If that fails without the database, HAProxy takes all servers out, although baton would keep them in. baton's agent makes `option httpchk` unnecessary"))
 }
 
 /// Names each server that is the only load balancer of a group, and that a timer reboots.
-pub fn reboots(seen: &Observations) -> Vec<Finding> {
+pub fn reboots(observations: &Observations) -> Vec<Problem> {
     let finding = |node: &String| {
-        let outage = seen.status.outage_without(node)?;
+        let outage = observations.status.outage_without(node)?;
         let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
         let fix = Fix::disable_unit("baton-reboot.timer")
             .on(node)
             .hint("add a second balancer, or reboot it at a time of your choice");
-        Some(FindingKind::Reboots.of_server(node, problem).fix(fix))
+        Some(ProblemKind::Reboots.for_server(node, problem).with_fix(fix))
     };
-    seen.health
+    observations
+        .health
         .nodes
         .iter()
         .filter(|node| node.reboots_by_timer)
@@ -106,13 +118,14 @@ pub fn reboots(seen: &Observations) -> Vec<Finding> {
 }
 
 /// Returns whether the fault only follows from another problem: a daemon that does not run, or a new server that is held back.
-fn is_consequence(seen: &Observations, problem: &BalancerProblem) -> bool {
+fn is_consequence(observations: &Observations, problem: &BalancerProblem) -> bool {
     match &problem.fault {
-        BalancerFault::AgentUnreachable { server, .. } => seen.is_away(server),
+        BalancerFault::AgentUnreachable { server, .. } => observations.is_absent(server),
         BalancerFault::MissingServer { server } => {
             // A second slot is called SERVER:2.
             let node = server.split(':').next().unwrap_or_default();
-            seen.status
+            observations
+                .status
                 .groups
                 .iter()
                 .any(|group| group.name == problem.group.as_str() && group.held.contains_key(node))
@@ -121,11 +134,11 @@ fn is_consequence(seen: &Observations, problem: &BalancerProblem) -> bool {
     }
 }
 
-fn judge(
-    seen: &Observations,
+fn to_problem(
+    observations: &Observations,
     node: &str,
     BalancerProblem { group, balancer, fault }: &BalancerProblem,
-) -> Finding {
+) -> Problem {
     let command = match balancer {
         BalancerKind::Haproxy => Fix::apply_haproxy(group).on(node),
         BalancerKind::Nginx => Fix::apply_nginx(group).on(node),
@@ -147,7 +160,7 @@ fn judge(
             write,
         ),
         BalancerFault::AgentUnreachable { server, address, ports } => {
-            match address.and_then(|it| Some((it, seen.instead_of(server, it)?))) {
+            match address.and_then(|it| Some((it, observations.actual_addresses(server, it)?))) {
                 Some((old, new)) => (
                     format!(
                         "{server} has changed its address: {program} has {old}, and the server has {new}"
@@ -161,7 +174,7 @@ fn judge(
                     } else {
                         Vec::from_iter(ports.iter().map(u16::to_string)).join(",")
                     };
-                    let mut fixes = seen.opening(server, *address, &ports, &[node]);
+                    let mut fixes = observations.firewall_fixes(server, *address, &ports, &[node]);
                     fixes.extend(
                         (*balancer == BalancerKind::Haproxy)
                             .then(|| Fix::allow_haproxy().on(node).hint("with SELinux")),
@@ -190,12 +203,12 @@ fn judge(
         }
         BalancerFault::Weight { server, .. } => (format!("weight on {node}"), server.as_str()),
     };
-    FindingKind::Balancer
-        .of_server(node, problem)
+    ProblemKind::Balancer
+        .for_server(node, problem)
         .in_group(group)
-        .on(server)
-        .about(topic)
-        .fixes(fix)
+        .on_server(server)
+        .with_topic(topic)
+        .with_fixes(fix)
 }
 
 #[cfg(test)]
@@ -203,53 +216,54 @@ mod tests {
     use super::super::tests::{text, three_servers};
     use super::*;
 
-    fn findings(fault: BalancerFault, silent: &[&str]) -> Vec<String> {
-        let mut seen = three_servers();
-        seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
-        seen.health.nodes[1].addresses =
+    fn problem_texts(fault: BalancerFault, silent: &[&str]) -> Vec<String> {
+        let mut observations = three_servers();
+        observations.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
+        observations.health.nodes[1].addresses =
             ["127.0.0.1", "10.0.0.1"].map(|it| it.parse().unwrap()).into();
-        seen.health.nodes[0].addresses =
+        observations.health.nodes[0].addresses =
             ["127.0.0.1", "203.0.113.7", "10.0.0.7"].map(|it| it.parse().unwrap()).into();
-        seen.health.nodes[0].balancer =
+        observations.health.nodes[0].balancer =
             vec![BalancerProblem { balancer: Default::default(), group: "web".to_owned(), fault }];
-        check(&seen).iter().map(text).collect()
+        check(&observations).iter().map(text).collect()
     }
 
     #[test]
-    fn a_server_line_without_weight_is_corrected_by_baton_lb() {
-        let found = findings(BalancerFault::Weight { server: "web1".to_owned(), weight: 1 }, &[]);
+    fn wrong_weight_suggests_baton_lb() {
+        let problems =
+            problem_texts(BalancerFault::Weight { server: "web1".to_owned(), weight: 1 }, &[]);
         let expected = "lb1: the line of server web1 has weight 1: the agent-check needs weight 100\n    \
                         on lb1: baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
-        assert_eq!(found, [expected]);
+        assert_eq!(problems, [expected]);
     }
 
     #[test]
-    fn a_changed_address_differs_from_a_closed_port() {
+    fn changed_address_is_distinguished_from_a_closed_port() {
         let at = |ip: &str| BalancerFault::AgentUnreachable {
             server: "web1".to_owned(),
             address: ip.parse().ok(),
             ports: vec![7401, 8000],
         };
-        let closed = &findings(at("10.0.0.1"), &[])[0];
+        let closed = &problem_texts(at("10.0.0.1"), &[])[0];
         let advice = "web1 at 10.0.0.1\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000\n";
         assert!(closed.contains(advice), "{closed}");
-        let found = &findings(at("10.0.0.9"), &[])[0];
+        let problems = &problem_texts(at("10.0.0.9"), &[])[0];
         assert!(
-            found.contains(
+            problems.contains(
                 "HAProxy has 10.0.0.9, and the server has 10.0.0.1\n    on lb1: baton lb"
             ),
-            "{found}"
+            "{problems}"
         );
     }
 
     #[test]
-    fn an_agent_check_is_only_blamed_if_its_daemon_runs() {
+    fn unreachable_agent_is_reported_only_if_its_daemon_runs() {
         let fault = BalancerFault::AgentUnreachable {
             server: "web1".to_owned(),
             address: None,
             ports: Vec::new(),
         };
-        assert!(findings(fault.clone(), &[])[0].contains("7401"));
-        assert_eq!(findings(fault, &["web1"]), [""; 0]);
+        assert!(problem_texts(fault.clone(), &[])[0].contains("7401"));
+        assert_eq!(problem_texts(fault, &["web1"]), [""; 0]);
     }
 }

@@ -1,36 +1,41 @@
 //! Problems of the mesh as a whole.
 
 use super::Observations;
-use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
-use baton_api::view::{MaintenanceState, Status};
+use baton_api::problems::{Problem, ProblemKind};
+use baton_api::view::{MaintenanceState, MeshStatus};
 
 /// Explains why this server is in no mesh. All other problems follow from that.
-pub fn membership(status: &Status) -> Finding {
-    FindingKind::Membership.of_server("this server", status.why_no_member()).fix(
+pub fn membership(status: &MeshStatus) -> Problem {
+    ProblemKind::Membership.for_server("this server", status.describe_pending_join()).with_fix(
         Fix::new_token()
             .hint("open tcp/7400 on the servers of the mesh; for a new token, run there"),
     )
 }
 
-pub fn check(seen: &Observations) -> Vec<Finding> {
-    let status = &seen.status;
+pub fn check(observations: &Observations) -> Vec<Problem> {
+    let status = &observations.status;
     let levels = status
         .level
         .iter()
         .flat_map(|level| level.problems())
-        .map(|text| FindingKind::Level.says(text));
+        .map(|text| ProblemKind::Level.with_message(text));
     let copies = status.there_twice.iter().flatten().map(|name| {
-        FindingKind::Copy
-            .of_server(name, "runs twice, from a copied or restored disk, and gets no permit")
-            .fix(Fix::disable_unit("baton").hint("on the copy"))
-            .fix(Fix::manual(
+        ProblemKind::Copy
+            .for_server(name, "runs twice, from a copied or restored disk, and gets no permit")
+            .with_fix(Fix::disable_unit("baton").hint("on the copy"))
+            .with_fix(Fix::manual(
                 "then delete /var/lib/baton there. The original takes its place again by itself",
             ))
     });
-    let failed = status.maintenance.iter().filter(|work| work.state == MaintenanceState::Failed);
-    let failed = failed.map(|work| FindingKind::Maintenance.says(work).on(&work.node));
-    quorum(seen)
+    let failed = status
+        .maintenance
+        .iter()
+        .filter(|maintenance| maintenance.state == MaintenanceState::Failed);
+    let failed = failed.map(|maintenance| {
+        ProblemKind::Maintenance.with_message(maintenance).on_server(&maintenance.node)
+    });
+    quorum(observations)
         .into_iter()
         .chain(voters(status))
         .chain(levels)
@@ -39,10 +44,11 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
         .collect()
 }
 
-fn quorum(seen: &Observations) -> Option<Finding> {
-    let status = &seen.status;
-    let silent =
-        Vec::from_iter(status.voters.iter().filter(|name| seen.health.silent.contains(name)));
+fn quorum(observations: &Observations) -> Option<Problem> {
+    let status = &observations.status;
+    let silent = Vec::from_iter(
+        status.voters.iter().filter(|name| observations.health.silent.contains(name)),
+    );
     // A lost leader is still named for some seconds. A self-check may be older than the return of its server.
     if silent.len() <= status.voters_to_spare || status.connected >= status.members {
         let problem = match (&status.leader, &status.silent) {
@@ -52,7 +58,7 @@ fn quorum(seen: &Observations) -> Option<Finding> {
             }
             _ => return None,
         };
-        return Some(FindingKind::Quorum.says(problem).fix(Fix::doctor()));
+        return Some(ProblemKind::Quorum.with_message(problem).with_fix(Fix::doctor()));
     }
     let problem = format!(
         "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",
@@ -65,17 +71,22 @@ fn quorum(seen: &Observations) -> Option<Finding> {
     let starts = silent.iter().map(|name| Fix::start_unit("baton").on(name));
     let recover =
         Fix::recover().on(status.node.as_ref()?).hint("otherwise, if they are lost for good");
-    Some(FindingKind::Quorum.says(problem).fixes(starts).fixes([Fix::manual(caution), recover]))
+    Some(
+        ProblemKind::Quorum
+            .with_message(problem)
+            .with_fixes(starts)
+            .with_fixes([Fix::manual(caution), recover]),
+    )
 }
 
-fn voters(status: &Status) -> Option<Finding> {
+fn voters(status: &MeshStatus) -> Option<Problem> {
     let fix = match status.connected {
         ..=2 => Fix::add_server().hint("to add a server"),
         _ => Fix::manual("further servers are about to vote"),
     };
-    let problem = format!("of the voters, {}", status.to_spare());
+    let problem = format!("of the voters, {}", status.describe_fault_tolerance());
     (status.members > 1 && status.voters_to_spare == 0)
-        .then(|| FindingKind::Voters.says(problem).fix(fix))
+        .then(|| ProblemKind::Voters.with_message(problem).with_fix(fix))
 }
 
 #[cfg(test)]
@@ -84,12 +95,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_leader_the_silent_voters_are_named() {
-        let mut seen = three_servers();
-        assert_eq!(check(&seen), []);
-        (seen.status.leader, seen.status.connected) = (None, 1);
-        seen.health.silent = vec!["lb1".to_owned(), "web2".to_owned()];
-        let found = text(&check(&seen)[0]);
+    fn lost_quorum_lists_the_unreachable_voters() {
+        let mut observations = three_servers();
+        assert_eq!(check(&observations), []);
+        (observations.status.leader, observations.status.connected) = (None, 1);
+        observations.health.silent = vec!["lb1".to_owned(), "web2".to_owned()];
+        let found = text(&check(&observations)[0]);
         assert!(found.starts_with("no quorum: 2 of 3 voters do not answer"), "{found}");
         assert!(found.contains("on web2: systemctl start baton"), "{found}");
         assert!(found.ends_with("lost for good, on web1: baton recover"), "{found}");
@@ -97,10 +108,14 @@ mod tests {
 
     #[test]
     fn two_servers_need_a_witness_and_one_alone_does_not() {
-        let mut seen = three_servers();
-        (seen.status.members, seen.status.connected, seen.status.voters_to_spare) = (2, 2, 0);
-        assert!(text(&check(&seen)[0]).contains("--witness"));
-        seen.status.members = 1;
-        assert_eq!(check(&seen), []);
+        let mut observations = three_servers();
+        (
+            observations.status.members,
+            observations.status.connected,
+            observations.status.voters_to_spare,
+        ) = (2, 2, 0);
+        assert!(text(&check(&observations)[0]).contains("--witness"));
+        observations.status.members = 1;
+        assert_eq!(check(&observations), []);
     }
 }

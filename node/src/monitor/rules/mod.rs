@@ -6,14 +6,14 @@
 
 mod balancer;
 pub mod connections;
+mod doctor;
 mod drift;
-mod examination;
-mod files;
 mod followers;
 mod groups;
+mod local;
+mod masking;
 mod mesh;
-mod obscured;
-mod remarks;
+mod notices;
 mod servers;
 pub(super) mod sites;
 
@@ -22,31 +22,31 @@ use std::net::IpAddr;
 use baton_rollout::agent::address_choice::is_private;
 use baton_rollout::monitor::problems::ProblemTracker;
 
-use baton_api::finding::Finding;
-use baton_api::fix::{Fix, Reader};
+use baton_api::fix::{Fix, ShellContext};
 use baton_api::health::{MeshHealth, NodeHealth};
-use baton_api::view::Status;
-pub use drift::held;
-pub use examination::{Examination, WordedFinding, examine};
+use baton_api::problems::Problem;
+use baton_api::view::MeshStatus;
+pub use doctor::{DoctorReport, RenderedProblem, diagnose};
+pub use drift::held_back_problem;
 
-type Rule = fn(&Observations) -> Vec<Finding>;
+type Rule = fn(&Observations) -> Vec<Problem>;
 
 /// Rules whose findings hold at once.
-const CERTAIN: [Rule; 10] = [
+const IMMEDIATE_RULES: [Rule; 10] = [
     mesh::check,
     servers::disks,
     servers::services,
     servers::variables,
     servers::notifications,
     servers::refused_groups,
-    followers::obstacles,
+    followers::blocked,
     balancer::reboots,
     balancer::nginx_faults,
     groups::check,
 ];
 
 /// Rules that may catch a server in the middle of a change. Their findings need a second look.
-const DOUBTFUL: [Rule; 10] = [
+const RULES_NEEDING_CONFIRMATION: [Rule; 10] = [
     servers::stopped_sites,
     drift::check,
     connections::check,
@@ -55,56 +55,57 @@ const DOUBTFUL: [Rule; 10] = [
     servers::differing_files,
     servers::versions,
     balancer::check,
-    followers::absences,
+    followers::stopped_or_lost,
     sites::check,
 ];
 
 /// State of the mesh that the rules judge.
 pub struct Observations {
     /// State of the mesh.
-    pub status: Status,
+    pub status: MeshStatus,
     /// Self-checks of the servers.
     pub health: MeshHealth,
 }
 
 impl Observations {
     /// Returns the problems, one for each server, the most urgent first.
-    pub(super) fn judge(&self, is_confirmed: impl Fn(&Finding) -> bool) -> Vec<Finding> {
+    pub(super) fn find_problems(&self, is_confirmed: impl Fn(&Problem) -> bool) -> Vec<Problem> {
         if self.status.node.is_none() {
             return vec![mesh::membership(&self.status)];
         }
-        let doubtful = DOUBTFUL.iter().flat_map(|rule| rule(self));
-        let mut found = Vec::from_iter(doubtful.filter(|finding| {
-            is_confirmed(finding) && !finding.servers.iter().any(|server| self.is_excused(server))
+        let unconfirmed = RULES_NEEDING_CONFIRMATION.iter().flat_map(|rule| rule(self));
+        let mut problems = Vec::from_iter(unconfirmed.filter(|problem| {
+            is_confirmed(problem)
+                && !problem.servers.iter().any(|server| self.is_expected_absent(server))
         }));
-        found.extend(connections::unexplained(self, &found));
-        found.extend(CERTAIN.iter().flat_map(|rule| rule(self)));
-        balancer::join_duplicates(&mut found);
-        found.sort_by_key(|finding| finding.severity);
-        found
+        problems.extend(connections::unexplained(self, &problems));
+        problems.extend(IMMEDIATE_RULES.iter().flat_map(|rule| rule(self)));
+        balancer::merge_duplicates(&mut problems);
+        problems.sort_by_key(|problem| problem.severity);
+        problems
     }
 
     /// Returns the status with its problems and notices.
-    pub(super) fn into_status(self, tracker: &ProblemTracker<Finding>) -> Status {
-        let mut problems = self.judge(|finding| tracker.is_confirmed(&finding.id()));
+    pub(super) fn into_status(self, tracker: &ProblemTracker<Problem>) -> MeshStatus {
+        let mut problems = self.find_problems(|problem| tracker.is_confirmed(&problem.id()));
         for problem in &mut problems {
             problem.since = tracker.since(&problem.id()).map(|since| since.0);
         }
-        let (notices, problems) = (remarks::of(&self), Finding::merged(problems));
-        let mut status = Status { notices, problems, ..self.status };
-        status.word_problems(&Reader::default());
+        let (notices, problems) = (notices::collect(&self), Problem::merge_similar(problems));
+        let mut status = MeshStatus { notices, problems, ..self.status };
+        status.render_problems(&ShellContext::default());
         status
     }
 
     /// Whether a server is known to be away for a reason: its maintenance, or a baton that is too old.
-    fn is_excused(&self, server: &str) -> bool {
+    fn is_expected_absent(&self, server: &str) -> bool {
         self.status.maintenance.iter().any(|work| work.node == server && work.permit.is_some())
             || self.status.level.iter().flat_map(|level| &level.too_old).any(|old| old == server)
     }
 
     /// Whether nothing new is known of a server.
-    fn is_away(&self, server: &str) -> bool {
-        self.is_excused(server)
+    fn is_absent(&self, server: &str) -> bool {
+        self.is_expected_absent(server)
             || self
                 .health
                 .silent
@@ -114,44 +115,51 @@ impl Observations {
     }
 
     /// Returns facts of each server. Those of this one come from the status, which is newer than its self-check.
-    fn of_each<'a, T>(
+    fn per_server<'a, T>(
         &'a self,
-        own: &'a [T],
+        local: &'a [T],
         of: fn(&NodeHealth) -> &Vec<T>,
     ) -> impl Iterator<Item = (&'a str, &'a T)> {
         let here = self.status.node.as_deref().unwrap_or_default();
         let others = self.health.nodes.iter().filter(move |node| node.node != here);
         let others =
             others.flat_map(move |node| of(node).iter().map(|fact| (node.node.as_str(), fact)));
-        own.iter().map(move |fact| (here, fact)).chain(others)
+        local.iter().map(move |fact| (here, fact)).chain(others)
     }
 
     /// Returns the addresses that a server has of the same family, if it says that `address` is not among them.
-    fn instead_of(&self, server: &str, address: IpAddr) -> Option<String> {
-        let own = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
-        let others = own.iter().filter(|it| !it.is_loopback() && it.is_ipv4() == address.is_ipv4());
+    fn actual_addresses(&self, server: &str, address: IpAddr) -> Option<String> {
+        let local = &self.health.nodes.iter().find(|it| it.node == server)?.addresses;
+        let others =
+            local.iter().filter(|ip| !ip.is_loopback() && ip.is_ipv4() == address.is_ipv4());
         let others = Vec::from_iter(others.map(ToString::to_string));
-        (!own.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
+        (!local.contains(&address) && !others.is_empty()).then(|| others.join(" and "))
     }
 
     /// Returns the commands that open ports of a server, whose address is `at`, to the servers `from` and to nobody else.
-    fn opening(&self, server: &str, at: Option<IpAddr>, ports: &str, from: &[&str]) -> Vec<Fix> {
+    fn firewall_fixes(
+        &self,
+        server: &str,
+        at: Option<IpAddr>,
+        ports: &str,
+        from: &[&str],
+    ) -> Vec<Fix> {
         let bits = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
             IpAddr::V6(ip) => ip.to_bits(),
         };
         let rule = |name: &&str| {
-            let own =
+            let local =
                 self.health.nodes.iter().filter(|it| it.node == *name).flat_map(|it| &it.addresses);
             // A machine sends from the address that is nearest to the other one.
             let distance = |ip: &&IpAddr| {
                 at.map(|at| (is_private(**ip) != is_private(at), bits(**ip) ^ bits(at)))
             };
             // Behind NAT, it does not know from which address it reaches a public one.
-            let may_be = |ip: &&IpAddr| {
+            let is_possible_source = |ip: &&IpAddr| {
                 !ip.is_loopback() && at.is_none_or(|at| is_private(at) || !is_private(**ip))
             };
-            let source = own.filter(may_be).min_by_key(distance);
+            let source = local.filter(is_possible_source).min_by_key(distance);
             let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
             Fix::open_ports(source, ports).on(server)
         };
@@ -166,7 +174,7 @@ pub trait WithNotices {
     fn with_notices(self) -> Self;
 }
 
-impl WithNotices for Status {
+impl WithNotices for MeshStatus {
     fn with_notices(self) -> Self {
         Observations { status: self, health: MeshHealth::default() }
             .into_status(&ProblemTracker::default())
@@ -195,51 +203,63 @@ mod tests {
     }
 
     /// Returns a finding as `baton doctor` prints it on a server.
-    pub fn text(finding: &Finding) -> String {
-        WordedFinding::new(finding, &Reader::default()).to_text()
+    pub fn text(problem: &Problem) -> String {
+        RenderedProblem::new(problem, &ShellContext::default()).to_text()
     }
 
     #[test]
     fn doctor_and_status_have_the_same_problems() {
         let changes: [fn(&mut Observations); 8] = [
-            |seen| seen.status.node = None,
-            |seen| seen.status.leader = None,
-            |seen| seen.status.silent = None,
-            |seen| seen.status.silent = Some(vec!["web2".to_owned()]),
-            |seen| seen.status.there_twice = Some(vec!["web2".to_owned()]),
-            |seen| seen.status.refused_groups.push("the token does not allow billing".to_owned()),
-            |seen| seen.health.nodes[2].undelivered.push("notifications to chat fail".to_owned()),
-            |seen| seen.health.nodes[0].lacks_room = true,
+            |observations| observations.status.node = None,
+            |observations| observations.status.leader = None,
+            |observations| observations.status.silent = None,
+            |observations| observations.status.silent = Some(vec!["web2".to_owned()]),
+            |observations| observations.status.there_twice = Some(vec!["web2".to_owned()]),
+            |observations| {
+                observations
+                    .status
+                    .refused_groups
+                    .push("the token does not allow billing".to_owned())
+            },
+            |observations| {
+                observations.health.nodes[2]
+                    .undelivered
+                    .push("notifications to chat fail".to_owned())
+            },
+            |observations| observations.health.nodes[0].lacks_room = true,
         ];
         assert_eq!(
-            three_servers().into_status(&ProblemTracker::default()).verdict(),
+            three_servers().into_status(&ProblemTracker::default()).headline(),
             "All is well"
         );
         for change in changes {
-            let mut seen = three_servers();
-            change(&mut seen);
-            let found = seen.judge(|_| true);
-            let status = seen.into_status(&ProblemTracker::default());
+            let mut observations = three_servers();
+            change(&mut observations);
+            let problems = observations.find_problems(|_| true);
+            let status = observations.into_status(&ProblemTracker::default());
             assert_eq!(
-                (status.verdict().as_str(), status.problems),
-                ("1 problem needs you", found)
+                (status.headline().as_str(), status.problems),
+                ("1 problem needs you", problems)
             );
         }
     }
 
     #[test]
-    fn a_cause_takes_the_place_of_its_symptom_at_the_second_look() {
+    fn confirmed_cause_replaces_its_symptom() {
         let mut tracker = ProblemTracker::default();
-        let said = [0, 10].map(|at| {
-            let mut seen = three_servers();
-            (seen.status.silent, seen.health.silent) =
+        let summaries = [0, 10].map(|at| {
+            let mut observations = three_servers();
+            (observations.status.silent, observations.health.silent) =
                 (Some(vec!["web2".to_owned()]), vec!["web2".to_owned()]);
-            let found = seen.judge(|_| true).into_iter().map(|finding| (finding.id(), finding));
-            tracker.observe(UnixTime(at), found.collect(), |_| false);
-            Vec::from_iter(seen.into_status(&tracker).problems.iter().map(Finding::summary))
+            let problems = observations
+                .find_problems(|_| true)
+                .into_iter()
+                .map(|problem| (problem.id(), problem));
+            tracker.observe(UnixTime(at), problems.collect(), |_| false);
+            Vec::from_iter(observations.into_status(&tracker).problems.iter().map(Problem::summary))
         });
         assert_eq!(
-            said,
+            summaries,
             [
                 ["no answer from web2"],
                 ["no answer from web2: the daemon accepts connections, but does not answer"]

@@ -3,29 +3,29 @@
 use baton_rollout::monitor::problems::UsualStatus;
 
 use super::Observations;
-use baton_api::finding::{Finding, FindingKind, Severity};
 use baton_api::fix::Fix;
+use baton_api::problems::{Problem, ProblemKind, Severity};
 use baton_api::view::{GroupView, SiteRecord, SiteView};
 
-pub fn check(seen: &Observations) -> Vec<Finding> {
-    let records = seen
+pub fn check(observations: &Observations) -> Vec<Problem> {
+    let records = observations
         .status
         .groups
         .iter()
-        .filter_map(|group| Some((group, seen.status.sites.get(&group.name)?)));
-    records.flat_map(|(group, record)| of_group(group, record)).collect()
+        .filter_map(|group| Some((group, observations.status.sites.get(&group.name)?)));
+    records.flat_map(|(group, record)| check_group(group, record)).collect()
 }
 
 /// Judges the visit through each balancer of a group.
-pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
+pub fn check_group(group: &GroupView, record: &SiteRecord) -> Vec<Problem> {
     let usual = UsualStatus(record.usual_status.filter(|_| record.version == group.version));
     let finding = |view: &SiteView| {
         let (address, has_domain) =
             (view.address.as_ref()?, !group.settings.domains.names.is_empty());
-        let refusal = view
+        let rejection = view
             .status
             .filter(|status| !view.is_intended && usual.is_rejection(*status, has_domain));
-        let (problem, hint) = match (&view.problem, refusal) {
+        let (problem, hint) = match (&view.problem, rejection) {
             (Some(problem), _) => (problem.clone(), "for the cause"),
             (None, Some(status @ (400 | 421))) => (
                 format!("{address} answers {status}"),
@@ -38,13 +38,13 @@ pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
             (None, None) => (view.broken_file.clone()?, "for the cause"),
         };
         let finding =
-            FindingKind::Site.of_group(&group.name, format!("on {}, {problem}", view.balancer));
+            ProblemKind::Site.for_group(&group.name, format!("on {}, {problem}", view.balancer));
         // A missing style sheet must not hide a later outage from notifications.
-        let finding = match view.problem.is_none() && refusal.is_none() {
-            true => Finding { severity: Severity::Warning, ..finding.about("files") },
+        let finding = match view.problem.is_none() && rejection.is_none() {
+            true => Problem { severity: Severity::Warning, ..finding.with_topic("files") },
             false => finding,
         };
-        Some(finding.on(&view.balancer).fix(Fix::logs(&group.name).hint(hint)))
+        Some(finding.on_server(&view.balancer).with_fix(Fix::logs(&group.name).hint(hint)))
     };
     record.views.iter().filter_map(finding).collect()
 }

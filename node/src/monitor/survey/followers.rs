@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::driver::NodeHandle;
 use crate::monitor::deployers;
 use baton_api::health::{FollowerState, LostFollower, MeshHealth};
-use baton_api::view::Status;
+use baton_api::view::MeshStatus;
 
 /// Last follower that was seen for each group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Followers(BTreeMap<GroupName, Known>);
+pub(super) struct Followers(BTreeMap<GroupName, FollowerRecord>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Known {
+struct FollowerRecord {
     node: NodeId,
     follower: LostFollower,
     #[serde(default)]
@@ -26,30 +26,33 @@ struct Known {
 
 impl Followers {
     /// Learns from new self-checks.
-    pub(super) async fn renew(
+    pub(super) async fn update(
         &mut self,
         handle: &NodeHandle,
-        status: &Status,
+        status: &MeshStatus,
         health: &MeshHealth,
     ) {
-        let members = handle.look(|this, _| {
-            this.cluster()
+        let members = handle.inspect(|node_state, _| {
+            node_state
+                .cluster()
                 .members()
                 .iter()
                 .map(|(id, member)| (member.name.to_string(), *id))
                 .collect_map()
         });
         let Some(members) = members.await else { return };
-        self.0.retain(|name, known| {
+        self.0.retain(|name, record| {
             let Some(group) = status.group(name) else { return false };
-            let own = health.nodes.iter().find(|server| server.node == known.follower.server);
-            let next = known.presence.next(FollowerObservation {
-                is_member: members.get(&known.follower.server) == Some(&known.node),
-                is_removed: own.is_some_and(|server| !server.stopped_followers.contains(name)),
+            let self_check =
+                health.nodes.iter().find(|server| server.node == record.follower.server);
+            let next = record.presence.next(FollowerObservation {
+                is_member: members.get(&record.follower.server) == Some(&record.node),
+                is_removed: self_check
+                    .is_some_and(|server| !server.stopped_followers.contains(name)),
                 has_rollout: group.last_rollout.as_ref().is_some_and(|rollout| !rollout.over),
                 version: group.version.as_deref(),
             });
-            next.map(|next| known.presence = next).is_some()
+            next.map(|next| record.presence = next).is_some()
         });
         for server in &health.nodes {
             for state in &server.followers {
@@ -67,21 +70,21 @@ impl Followers {
                 let follower = LostFollower { server: server.node.clone(), state, successor: None };
                 self.0.insert(
                     follower.state.group.clone(),
-                    Known { node, follower, presence: FollowerPresence::Present },
+                    FollowerRecord { node, follower, presence: FollowerPresence::Present },
                 );
             }
         }
-        if self.0.values().any(|known| known.presence != FollowerPresence::Present) {
-            let successor = deployers::of(handle).await.with_key.pop_first();
-            self.0.values_mut().for_each(|known| known.follower.successor.clone_from(&successor));
+        if self.0.values().any(|record| record.presence != FollowerPresence::Present) {
+            let successor = deployers::fetch(handle).await.with_key.pop_first();
+            self.0.values_mut().for_each(|record| record.follower.successor.clone_from(&successor));
         }
     }
 
     pub(super) fn lost(&self) -> Vec<LostFollower> {
         self.0
             .values()
-            .filter(|known| known.presence != FollowerPresence::Present)
-            .map(|known| known.follower.clone())
+            .filter(|record| record.presence != FollowerPresence::Present)
+            .map(|record| record.follower.clone())
             .collect()
     }
 }

@@ -4,7 +4,7 @@
 //! * `rounds`: the loop; `sites`: when a site is visited; `followers`: who has followed what; `news`: events of lasting changes
 
 mod followers;
-mod news;
+mod problem_events;
 mod rounds;
 mod sites;
 
@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;
 use super::rules::Observations;
-use baton_api::finding::Finding;
 use baton_api::health::LocalSetup;
 use baton_api::health::MeshHealth;
-use baton_api::view::{SiteRecord, Status};
+use baton_api::problems::Problem;
+use baton_api::view::{MeshStatus, SiteRecord};
 pub(super) use rounds::run;
 
 /// Result of the last round.
@@ -33,7 +33,7 @@ pub(super) struct Survey {
     followers: followers::Followers,
     /// Setup of each server, which a person needs after its death.
     local_setups: BTreeMap<String, LocalSetup>,
-    tracker: ProblemTracker<Finding>,
+    tracker: ProblemTracker<Problem>,
     /// Latest events. Each node adds those that it lacks to its own.
     news: Vec<MonitorEvent>,
     /// Whether this goes back to a survey of a leader.
@@ -58,21 +58,21 @@ impl Survey {
     }
 
     /// Returns the content of the file. Self-checks and visits would be no evidence after a restart.
-    fn durable(&self) -> Vec<u8> {
-        let mut kept = Self { health: MeshHealth::default(), ..self.clone() };
-        kept.sites.values_mut().for_each(|site| site.views.clear());
-        serde_json::to_vec(&kept).unwrap_or_default()
+    fn encode_for_disk(&self) -> Vec<u8> {
+        let mut stored = Self { health: MeshHealth::default(), ..self.clone() };
+        stored.sites.values_mut().for_each(|site| site.views.clear());
+        serde_json::to_vec(&stored).unwrap_or_default()
     }
 
     /// Returns the events that an `earlier` survey did not have. To a new node, what happened before its time is no news.
-    fn news_since(&self, earlier: &Self) -> Vec<MonitorEvent> {
+    fn events_since(&self, earlier: &Self) -> Vec<MonitorEvent> {
         let is_new =
             |event: &&MonitorEvent| earlier.is_established && !earlier.news.contains(event);
         self.news.iter().filter(is_new).cloned().collect()
     }
 
     /// Takes the setups from the self-checks. A silent server keeps its last one.
-    fn remember_setups(&mut self, members: &[String]) {
+    fn update_local_setups(&mut self, members: &[String]) {
         self.local_setups.extend(
             self.health
                 .nodes
@@ -83,8 +83,8 @@ impl Survey {
             .retain(|server, setup| members.contains(server) && *setup != LocalSetup::default());
     }
 
-    fn beside(&self, status: Status) -> Observations {
-        let status = Status {
+    fn observations(&self, status: MeshStatus) -> Observations {
+        let status = MeshStatus {
             sites: self.sites.clone(),
             lost_followers: self.followers.lost(),
             local_setups: self.local_setups.clone(),
@@ -94,7 +94,7 @@ impl Survey {
     }
 
     /// Returns the status with its problems and notices.
-    pub(super) fn judge(&self, status: Status) -> Status {
-        self.beside(status).into_status(&self.tracker)
+    pub(super) fn add_problems(&self, status: MeshStatus) -> MeshStatus {
+        self.observations(status).into_status(&self.tracker)
     }
 }

@@ -11,51 +11,57 @@ use futures::future::join_all;
 use super::Survey;
 use super::rounds::is_due;
 use crate::driver::NodeHandle;
-use crate::monitor::{rules, site};
-use baton_api::view::Status;
+use crate::monitor::{rules, site_check};
+use baton_api::view::MeshStatus;
 
 /// Schedule of each group that has a release and a balancer.
 #[derive(Default)]
-pub(super) struct Visits(BTreeMap<String, Schedule>);
+pub(super) struct SiteVisitScheduler(BTreeMap<String, VisitSchedule>);
 
 #[derive(Default)]
-struct Schedule {
-    front: Front,
+struct VisitSchedule {
+    inputs: SiteInputs,
     visited_at: Option<Instant>,
     streak: VisitStreak,
 }
 
 /// Facts of a group after whose change its site may answer differently.
 #[derive(Default, PartialEq)]
-struct Front {
-    last_end: Option<u64>,
+struct SiteInputs {
+    last_rollout_ended_at: Option<u64>,
     balancers: Vec<String>,
     domains: Vec<String>,
     is_served: bool,
 }
 
-impl Visits {
+impl SiteVisitScheduler {
     /// Follows the changes of the groups, and returns whether there were any.
-    pub(super) fn follow(&mut self, status: &Status) -> bool {
+    pub(super) fn update(&mut self, status: &MeshStatus) -> bool {
         let (mut earlier, mut has_changed) = (std::mem::take(&mut self.0), false);
         for group in status
             .groups
             .iter()
             .filter(|group| group.version.is_some() && !group.watchers.is_empty())
         {
-            let front = Front {
-                last_end: group.last_rollout.as_ref().and_then(|rollout| rollout.ended_at),
+            let inputs = SiteInputs {
+                last_rollout_ended_at: group
+                    .last_rollout
+                    .as_ref()
+                    .and_then(|rollout| rollout.ended_at),
                 balancers: group.watchers.clone(),
                 domains: group.settings.domains.names.iter().map(ToString::to_string).collect(),
                 is_served: group.serving != Some(0),
             };
             let mut schedule = earlier.remove(&group.name).unwrap_or_default();
-            if schedule.front != front {
+            if schedule.inputs != inputs {
                 // A rollout has its own visits, so the regular one waits for its end, or for two pauses.
-                let has_begun = schedule.front.last_end.is_some() && front.last_end.is_none();
-                (schedule.front, schedule.visited_at) =
-                    (front, has_begun.then(|| Instant::now() + schedule.streak.next_delay(false)));
-                if !has_begun {
+                let has_rollout_started = schedule.inputs.last_rollout_ended_at.is_some()
+                    && inputs.last_rollout_ended_at.is_none();
+                (schedule.inputs, schedule.visited_at) = (
+                    inputs,
+                    has_rollout_started.then(|| Instant::now() + schedule.streak.next_delay(false)),
+                );
+                if !has_rollout_started {
                     schedule.streak = VisitStreak::default();
                 }
                 has_changed = true;
@@ -66,19 +72,24 @@ impl Visits {
     }
 
     /// Makes all visits due that were not just made.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn expedite(&mut self) {
         for schedule in self.0.values_mut() {
             schedule.visited_at.take_if(|at| at.elapsed() >= schedule.streak.next_delay(true));
         }
     }
 
     /// Whether a balancer is expected to answer in a moment, as after the start of its daemon.
-    pub(super) fn lack_answers(&self) -> bool {
+    pub(super) fn awaits_response(&self) -> bool {
         self.0.values().any(|schedule| schedule.streak.next_delay(false).is_zero())
     }
 
     /// Makes the visits that are due.
-    pub(super) async fn renew(&mut self, node: &NodeHandle, status: &Status, survey: &mut Survey) {
+    pub(super) async fn run_due(
+        &mut self,
+        node: &NodeHandle,
+        status: &MeshStatus,
+        survey: &mut Survey,
+    ) {
         survey.sites.retain(|name, _| self.0.contains_key(name));
         let mut visits = Vec::new();
         for group in &status.groups {
@@ -96,24 +107,24 @@ impl Visits {
                 schedule.streak = VisitStreak::default();
             } else if is_due(schedule.visited_at, schedule.streak.next_delay(false)) {
                 schedule.visited_at = Some(Instant::now());
-                visits.push(async move { (group, site::of(node, name).await) });
+                visits.push(async move { (group, site_check::fetch(node, name).await) });
             }
         }
         for (group, views) in join_all(visits).await {
             let record = survey.sites.entry(group.name.clone()).or_default();
             // A deployment does not make an earlier refusal usual.
-            let was_refused = record
+            let was_rejected = record
                 .views
                 .iter()
                 .filter_map(|view| view.status)
                 .any(|status| UsualStatus(record.usual_status).is_rejection(status, false));
             let mut usual = UsualStatus(
-                record.usual_status.filter(|_| was_refused || record.version == group.version),
+                record.usual_status.filter(|_| was_rejected || record.version == group.version),
             );
             views.iter().filter_map(|view| view.status).for_each(|status| usual.observe(status));
             (record.views, record.usual_status, record.version) =
                 (views, usual.0, group.version.clone());
-            let outcome = match rules::sites::of_group(group, record).is_empty() {
+            let outcome = match rules::sites::check_group(group, record).is_empty() {
                 _ if record.views.is_empty() => SiteVisitOutcome::Unanswered,
                 true => SiteVisitOutcome::Good,
                 false => SiteVisitOutcome::Failed,

@@ -10,44 +10,50 @@ use baton_base::id::{GroupName, LogIndex};
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_rollout::cluster::build_request::{BuildRejection, SignedBuildRequest};
 
-use super::{Body, Node, Reply, look, parsed};
-use crate::monitor::builder;
-use crate::monitor::query::Query;
+use super::{Body, NodeExtractor, Reply, inspect, parse_param};
+use crate::monitor::build_inputs;
+use crate::monitor::query::NodeQuery;
 use baton_api::build_job::{BuildMessage, BuilderView};
-use baton_api::problem::Problem;
+use baton_api::error::ApiError;
 use baton_service::systemd;
 
 /// Size of a call, which travels to the builder as one message.
 const CALL_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
 
 /// Timeout for the builder's answer, and for this node to have applied as much of the log.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3);
+const BUILDER_TIMEOUT: Duration = Duration::from_secs(20);
+const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn check_systemd() -> Result<(), Problem> {
+fn check_systemd() -> Result<(), ApiError> {
     let text = "the [build] in its baton.toml needs systemd, which has not started baton here. Build the files first, and \
                 deploy their directory";
-    systemd::runs_this_process().then_some(()).ok_or_else(|| Problem::refused(text))
+    systemd::runs_this_process().then_some(()).ok_or_else(|| ApiError::refused(text))
 }
 
-pub(crate) async fn find(State(node): Node, Path(group): Path<String>) -> Reply<BuilderView> {
-    let group: GroupName = parsed(&group)?;
+pub(crate) async fn find_builder(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+) -> Reply<BuilderView> {
+    let group: GroupName = parse_param(&group)?;
     let has_unit = node.unit(&group).is_some();
-    let found = look(&node, move |this, _| {
-        let is_connected = |node| node == this.id() || this.connected().any(|other| other == node);
-        let id =
-            this.cluster().choose_builder(&group, this.id(), is_connected).ok_or_else(|| {
-                Problem::busy(format!(
+    let found = inspect(&node, move |node_state, _| {
+        let is_connected =
+            |node| node == node_state.id() || node_state.connected().any(|other| other == node);
+        let id = node_state
+            .cluster()
+            .choose_builder(&group, node_state.id(), is_connected)
+            .ok_or_else(|| {
+                ApiError::busy(format!(
                     "the [build] runs on a server of {group}, and none answers: baton status"
                 ))
             })?;
-        let name = this.cluster().node_name(id);
+        let name = node_state.cluster().node_name(id);
         if !is_connected(id) {
-            return Err(Problem::busy(format!(
+            return Err(ApiError::busy(format!(
                 "{name} builds for {group}, and does not answer. To build on the group's own servers: baton group create {group} --builder none"
             )));
         }
-        Ok(BuilderView { id, name, is_here: id == this.id() })
+        Ok(BuilderView { id, name, is_here: id == node_state.id() })
     });
     let found = found.await?.0?;
     if found.is_here && !has_unit {
@@ -57,41 +63,48 @@ pub(crate) async fn find(State(node): Node, Path(group): Path<String>) -> Reply<
 }
 
 /// Passes a call on to the builder, which may be this server. The builder checks the key.
-pub(crate) async fn call(
-    State(node): Node,
+pub(crate) async fn call_builder(
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(message): Body<BuildMessage>,
 ) -> Reply<BuildMessage> {
     let frame = message.frame();
-    let call: SignedBuildRequest = codec::decode(&frame).map_err(Problem::refused)?;
+    let call: SignedBuildRequest = codec::decode(&frame).map_err(ApiError::refused)?;
     if frame.len() > CALL_BYTES_MAX || call.group.as_str() != group {
-        return Err(Problem::refused("the call is too large, or for another group"));
+        return Err(ApiError::refused("the call is too large, or for another group"));
     }
-    let answer =
-        node.ask(call.builder, Query::Build(frame.to_vec()).encode(), ANSWERS_WITHIN).await;
-    let answer = answer.ok_or_else(|| {
-        Problem::busy(format!("the server that builds for {group} does not answer"))
+    let response = node
+        .query_node(call.builder, NodeQuery::Build(frame.to_vec()).encode(), BUILDER_TIMEOUT)
+        .await;
+    let response = response.ok_or_else(|| {
+        ApiError::busy(format!("the server that builds for {group} does not answer"))
     })?;
-    let (applied, answer): (LogIndex, BuildMessage) =
-        serde_json::from_slice(&answer).map_err(|_| {
-            Problem::refused(format!(
+    let (applied, response): (LogIndex, BuildMessage) =
+        serde_json::from_slice(&response).map_err(|_| {
+            ApiError::refused(format!(
                 "the server that builds for {group} has an older baton: baton upgrade"
             ))
         })?;
     // The answer may name a new release, which the command then deploys through this server.
-    let mut own = node.applied.clone();
-    let _ =
-        tokio::time::timeout(CATCHES_UP_WITHIN, own.wait_for(|own| *own >= Some(applied))).await;
-    Ok(Json(answer))
+    let mut local_applied = node.applied.clone();
+    let _ = tokio::time::timeout(
+        LOG_CATCH_UP_TIMEOUT,
+        local_applied.wait_for(|local_applied| *local_applied >= Some(applied)),
+    )
+    .await;
+    Ok(Json(response))
 }
 
 /// Returns the directory at which releases for a group are built. It is that of the service, because builds write their own path
 /// into files, such as those of a virtual environment.
-pub(crate) async fn directory(State(node): Node, Path(group): Path<String>) -> Reply<PathBuf> {
-    let group: GroupName = parsed(&group)?;
-    let handed = builder::inputs(&node, &group).await?.map(|inputs| inputs.directory);
-    match handed.or_else(|| Some(node.unit(&group)?.directory.clone())) {
+pub(crate) async fn build_directory(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+) -> Reply<PathBuf> {
+    let group: GroupName = parse_param(&group)?;
+    let from_group = build_inputs::fetch(&node, &group).await?.map(|inputs| inputs.directory);
+    match from_group.or_else(|| Some(node.unit(&group)?.directory.clone())) {
         Some(directory) => Ok(Json(directory)),
-        None => check_systemd().and(Err(Problem::refused(BuildRejection::OtherServer(group)))),
+        None => check_systemd().and(Err(ApiError::refused(BuildRejection::OtherServer(group)))),
     }
 }

@@ -7,10 +7,10 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
 
-use super::{Monitored, Query, parsed};
+use super::{MonitorExtractor, Query, parse_param};
+use baton_api::error::ApiError;
 use baton_api::monitoring::{EventId, NumberedEvent};
-use baton_api::problem::Problem;
-use baton_api::request::After;
+use baton_api::request::EventsQuery;
 
 /// Answer that never ends.
 pub(crate) struct EventStream(Response);
@@ -22,28 +22,28 @@ impl IntoResponse for EventStream {
 }
 
 pub(crate) async fn list(
-    State(monitor): Monitored,
-    Query(query): Query<After>,
+    State(monitor): MonitorExtractor,
+    Query(query): Query<EventsQuery>,
 ) -> Json<Vec<NumberedEvent>> {
-    monitor.events.note_listener();
+    monitor.events.register_listener();
     Json(monitor.events.after(query.after.unwrap_or_default()))
 }
 
 /// Sends the events after the one that the client names, or those from now on.
 pub(crate) async fn stream(
-    State(monitor): Monitored,
-    Query(query): Query<After>,
+    State(monitor): MonitorExtractor,
+    Query(query): Query<EventsQuery>,
     headers: HeaderMap,
-) -> Result<EventStream, Problem> {
+) -> Result<EventStream, ApiError> {
     let log = monitor.events;
-    log.note_listener();
+    log.register_listener();
     // A browser that reconnects repeats the first address, so the header wins.
-    let resumed = headers.get("last-event-id").map(|id| parsed(id.to_str().unwrap_or_default()));
-    let last = resumed.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last());
+    let resumed =
+        headers.get("last-event-id").map(|id| parse_param(id.to_str().unwrap_or_default()));
+    let last = resumed.transpose()?.map(EventId).or(query.after).unwrap_or_else(|| log.last_id());
     let batches = stream::unfold((log, last), async |(log, last)| {
         let next = log.next(last).await;
-        let gap =
-            log.has_forgotten_after(last).then(|| Ok(Event::default().event("gap").data("{}")));
+        let gap = log.has_gap_after(last).then(|| Ok(Event::default().event("gap").data("{}")));
         let event = Event::default().id(next.id.to_string()).json_data(&next);
         Some((stream::iter(gap.into_iter().chain([event])), (log, next.id)))
     });

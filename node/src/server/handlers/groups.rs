@@ -9,121 +9,129 @@ use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::suspension::SuspensionCommand;
 
-use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
+use super::{Body, MonitorExtractor, NodeExtractor, Query, Reply, inspect, parse_param, submit};
+use baton_api::error::ApiError;
 use baton_api::output::{OutputPage, OutputQuery};
-use baton_api::problem::Problem;
-use baton_api::request::{Accepted, ByPerson, GroupRequest, Lines};
+use baton_api::request::{Accepted, AdminRequest, GroupRequest, LogTailQuery};
 use baton_api::view;
-use baton_balancer::configuration::mandate::Mandate;
+use baton_balancer::haproxy_config::managed_upstream::ManagedUpstream;
 use baton_balancer::state_file;
 use baton_service::environment::ServiceEnvironment;
-use baton_service::output::{LINES_MAX, USUAL_LINES};
+use baton_service::output::{DEFAULT_LINES, LINES_MAX};
 
 pub(crate) async fn balancer(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
 ) -> Reply<view::BalancerView> {
-    let name: GroupName = parsed(&group)?;
+    let name: GroupName = parse_param(&group)?;
     let socket = node.balancer.haproxy.clone();
     let backend =
-        node.balancer.backends.get(&name).map(|it| baton_balancer::first_of(it).to_owned());
+        node.balancer.backends.get(&name).map(|it| baton_balancer::main_backend(it).to_owned());
     let balancer = node.balancer.groups().find(|(group, _)| **group == name).map(|(_, kind)| kind);
     let state_file = state_file::path(&socket, &name);
-    let list =
-        Mandate::load(&node.data_dir, &name).ok().flatten().map(|it| it.list).unwrap_or_default();
-    let viewed =
-        look(&node, move |this, now| view::balancer(this, now, (&name, &list), socket, state_file));
+    let list = ManagedUpstream::load(&node.data_dir, &name)
+        .ok()
+        .flatten()
+        .map(|it| it.list)
+        .unwrap_or_default();
+    let viewed = inspect(&node, move |node_state, now| {
+        view::balancer(node_state, now, (&name, &list), socket, state_file)
+    });
     let found = viewed.await?.0.map(|view| view::BalancerView {
         backend: backend.unwrap_or_default(),
-        may_follow: node.balancer.follows,
+        may_follow: node.balancer.manages_backends,
         balancer,
         ..view
     });
-    found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
+    found.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
 }
 
 pub(crate) async fn set_group(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(body): Body<GroupRequest>,
 ) -> Reply<Accepted> {
-    let (group, GroupRequest { change, person }) = (parsed(&group)?, body);
-    operate(&node, Operation::SetGroup { group, change, person }).await
+    let (group, GroupRequest { change, person }) = (parse_param(&group)?, body);
+    submit(&node, Operation::SetGroup { group, change, person }).await
 }
 
 pub(crate) async fn remove(
-    State(monitor): Monitored,
+    State(monitor): MonitorExtractor,
     Path(group): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    let group: GroupName = parsed(&group)?;
+    let group: GroupName = parse_param(&group)?;
     // An adopted unit would run on with a release that nobody can replace or give back.
     let health = monitor.check_health().await;
     if let Some(server) = health.nodes.iter().find(|it| it.adopted.contains(&group)) {
-        return Err(Problem::refused(format!(
+        return Err(ApiError::refused(format!(
             "{group} has an adopted unit on {}. Give it back first, on each server of the group: baton unadopt -g {group}. \
              That needs the unit in node.toml",
             server.node
         )));
     }
-    operate(&monitor.node, Operation::RemoveGroup { group, person: body.person }).await
+    submit(&monitor.node, Operation::RemoveGroup { group, person: body.person }).await
 }
 
 pub(crate) async fn leave(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    operate(&node, Operation::LeaveGroup { group: parsed(&group)?, person: body.person }).await
+    submit(&node, Operation::LeaveGroup { group: parse_param(&group)?, person: body.person }).await
 }
 
 pub(crate) async fn measure_gate(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path((group, gate)): Path<(String, String)>,
 ) -> Reply<view::GateView> {
-    let (group, gate): (GroupName, GateName) = (parsed(&group)?, parsed(&gate)?);
-    let here = look(&node, |this, _| this.config().name.to_string()).await?.0;
-    let result = node.measure(group, &gate).await.map_err(Problem::refused)?;
-    Ok(Json(view::GateView::new(&gate, here, Some(&result))))
+    let (group, gate): (GroupName, GateName) = (parse_param(&group)?, parse_param(&gate)?);
+    let server_name = inspect(&node, |node_state, _| node_state.config().name.to_string()).await?.0;
+    let result = node.measure(group, &gate).await.map_err(ApiError::refused)?;
+    Ok(Json(view::GateView::new(&gate, server_name, Some(&result))))
 }
 
 pub(crate) async fn environment(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
 ) -> Reply<ServiceEnvironment> {
-    node.environment(parsed(&group)?).await.map(Json).map_err(Problem::refused)
+    node.environment(parse_param(&group)?).await.map(Json).map_err(ApiError::refused)
 }
 
 pub(crate) async fn logs(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
-    Query(query): Query<Lines>,
+    Query(query): Query<LogTailQuery>,
 ) -> Reply<Vec<String>> {
-    let group: GroupName = parsed(&group)?;
-    let lines = query.lines.unwrap_or(USUAL_LINES).min(LINES_MAX);
+    let group: GroupName = parse_param(&group)?;
+    let lines = query.lines.unwrap_or(DEFAULT_LINES).min(LINES_MAX);
     let read = tokio::task::spawn_blocking(move || node.tail(&group, lines)).await;
-    read.map(Json).map_err(Problem::busy)
+    read.map(Json).map_err(ApiError::busy)
 }
 
-pub(crate) async fn output(
-    State(monitor): Monitored,
+pub(crate) async fn log_page(
+    State(monitor): MonitorExtractor,
     Path((group, server)): Path<(String, String)>,
     Query(query): Query<OutputQuery>,
 ) -> Reply<OutputPage> {
-    let (group, server): (GroupName, NodeName) = (parsed(&group)?, parsed(&server)?);
-    crate::monitor::output::page(&monitor.node, server, group, query, None).await.map(Json)
+    let (group, server): (GroupName, NodeName) = (parse_param(&group)?, parse_param(&server)?);
+    crate::monitor::service_logs::fetch_page(&monitor.node, server, group, query, None)
+        .await
+        .map(Json)
 }
 
 pub(crate) async fn suspend(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(body): Body<SuspensionRequest>,
 ) -> Reply<Accepted> {
     let SuspensionRequest { kind, reason, person } = body;
-    let order = SuspensionCommand { group: parsed(&group)?, kind, reason, person };
-    operate(
+    let suspension = SuspensionCommand { group: parse_param(&group)?, kind, reason, person };
+    submit(
         &node,
-        Operation::EditGroup(Box::new(ClusterCommand::Settings(SettingsCommand::Suspend(order)))),
+        Operation::EditGroup(Box::new(ClusterCommand::Settings(SettingsCommand::Suspend(
+            suspension,
+        )))),
     )
     .await
 }

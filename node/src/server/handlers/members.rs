@@ -6,157 +6,167 @@ use baton_base::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
 use baton_rollout::cluster::maintenance::MaintenanceKind;
 
-use super::{Body, Monitored, Node, Reply, look, operate, parsed};
-use crate::monitor::{data, overview};
-use baton_api::problem::Problem;
+use super::{Body, MonitorExtractor, NodeExtractor, Reply, inspect, parse_param, submit};
+use crate::monitor::{overview, server_data};
+use baton_api::error::ApiError;
 use baton_api::request::{
-    Accepted, ByPerson, CredentialRequest, MaintenanceRequest, QuarantineRequest, RightsRequest,
-    TakeoverRequest, TokenRequest, WorkReport,
+    Accepted, AdminRequest, CredentialRequest, MaintenanceRequest, QuarantineRequest,
+    RightsRequest, TakeoverRequest, TokenRequest, WorkReport,
 };
-use baton_api::{Question, view};
+use baton_api::{LeaderQuery, view};
 
 pub(crate) async fn set_credential(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<CredentialRequest>,
 ) -> Reply<Accepted> {
     let CredentialRequest { credential, person } = body;
-    operate(&node, Operation::SetCredential { credential, person }).await
+    submit(&node, Operation::SetCredential { credential, person }).await
 }
 
 pub(crate) async fn announce_token(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<TokenRequest>,
 ) -> Reply<Accepted> {
     let TokenRequest { grant, person } = body;
-    operate(&node, Operation::AnnounceToken { grant, person }).await
+    submit(&node, Operation::AnnounceToken { grant, person }).await
 }
 
 pub(crate) async fn withdraw_token(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(token): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    let token: KeyId = parsed(&token)?;
-    operate(&node, Operation::WithdrawToken { token, person: body.person }).await
+    let token: KeyId = parse_param(&token)?;
+    submit(&node, Operation::WithdrawToken { token, person: body.person }).await
 }
 
-pub(crate) async fn data(State(node): Node, Path(name): Path<String>) -> Reply<view::ServerData> {
-    let found = data::of(&node, parsed(&name)?).await;
-    found.map(Json).ok_or_else(|| Problem::refused(format!("there is no server {name}")))
+pub(crate) async fn server_data(
+    State(node): NodeExtractor,
+    Path(name): Path<String>,
+) -> Reply<view::ServerData> {
+    let found = server_data::fetch(&node, parse_param(&name)?).await;
+    found.map(Json).ok_or_else(|| ApiError::refused(format!("there is no server {name}")))
 }
 
 pub(crate) async fn extend_rights(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(name): Path<String>,
     Body(body): Body<RightsRequest>,
 ) -> Reply<Accepted> {
-    let (node, RightsRequest { rights, person }): (NodeName, _) = (parsed(&name)?, body);
-    operate(&handle, Operation::ExtendRights { node, rights, person }).await
+    let (node, RightsRequest { rights, person }): (NodeName, _) = (parse_param(&name)?, body);
+    submit(&handle, Operation::ExtendRights { node, rights, person }).await
 }
 
 pub(crate) async fn take_over(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<TakeoverRequest>,
 ) -> Reply<Accepted> {
     let TakeoverRequest { takeover, as_is, person } = body;
-    operate(&node, Operation::TakeOver { takeover, as_is, person }).await
+    submit(&node, Operation::TakeOver { takeover, as_is, person }).await
 }
 
 /// Returns all maintenance, as the leader sees it.
-pub(crate) async fn maintenance(State(node): Node) -> Reply<Vec<view::MaintenanceView>> {
-    match node.ask_leader(&Question::Maintenance).await {
+pub(crate) async fn maintenance(State(node): NodeExtractor) -> Reply<Vec<view::MaintenanceView>> {
+    match node.query_leader(&LeaderQuery::Maintenance).await {
         Some(views) => Ok(Json(views)),
-        None => look(&node, view::maintenance).await,
+        None => inspect(&node, view::maintenance).await,
     }
 }
 
 pub(crate) async fn maintain(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<MaintenanceRequest>,
 ) -> Reply<Accepted> {
     let MaintenanceRequest { node: server, work, kind, reboots, person } = body;
     let kind = MaintenanceKind::resolve(kind, &work);
-    operate(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
+    submit(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
 }
 
 /// Raises the level of the mesh. What the leader would refuse is refused here at once, and not after the time limit of a request.
 pub(crate) async fn raise_level(
-    State(monitor): Monitored,
-    Body(body): Body<ByPerson>,
+    State(monitor): MonitorExtractor,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
     let status = overview::status(&monitor).await?;
     let level = status.level.unwrap_or_default();
     if level.mesh >= level.highest {
         return Ok(Json(Accepted::default()));
     }
-    match level.obstacle() {
-        Some(obstacle) => Err(Problem::refused(format!("the level cannot rise yet: {obstacle}"))),
-        None => operate(&monitor.node, Operation::RaiseLevel { person: body.person }).await,
+    match level.blocker() {
+        Some(blocker) => Err(ApiError::refused(format!("the level cannot rise yet: {blocker}"))),
+        None => submit(&monitor.node, Operation::RaiseLevel { person: body.person }).await,
     }
 }
 
 pub(crate) async fn report_work(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<WorkReport>,
 ) -> Reply<Accepted> {
     let WorkReport { node: server, maintenance, state, person } = body;
-    operate(&node, Operation::ReportWork { node: server, maintenance, state, person }).await
+    submit(&node, Operation::ReportWork { node: server, maintenance, state, person }).await
 }
 
 pub(crate) async fn quarantine(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(name): Path<String>,
     Body(body): Body<QuarantineRequest>,
 ) -> Reply<Accepted> {
-    let (node, QuarantineRequest { group, on, person }): (NodeName, _) = (parsed(&name)?, body);
-    operate(&handle, Operation::Quarantine { group, node, on, person }).await
+    let (node, QuarantineRequest { group, on, person }): (NodeName, _) =
+        (parse_param(&name)?, body);
+    submit(&handle, Operation::Quarantine { group, node, on, person }).await
 }
 
 pub(crate) async fn balancer_off(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(name): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    operate(&handle, Operation::BalancerOff { node: parsed(&name)?, person: body.person }).await
+    submit(&handle, Operation::BalancerOff { node: parse_param(&name)?, person: body.person }).await
 }
 
 pub(crate) async fn forget_balancers(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(group): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    operate(&handle, Operation::ForgetBalancers { group: parsed(&group)?, person: body.person })
+    submit(&handle, Operation::ForgetBalancers { group: parse_param(&group)?, person: body.person })
         .await
 }
 
-pub(crate) async fn roles(State(handle): Node, Path(name): Path<String>) -> Reply<view::Roles> {
-    let node: NodeName = parsed(&name)?;
-    let roles = look(&handle, move |this, _| view::roles(this, &node)).await?.0;
+pub(crate) async fn roles(
+    State(handle): NodeExtractor,
+    Path(name): Path<String>,
+) -> Reply<view::ServerRoles> {
+    let node: NodeName = parse_param(&name)?;
+    let roles = inspect(&handle, move |node_state, _| view::roles(node_state, &node)).await?.0;
     roles.map(Json).ok_or_else(|| {
-        Problem::refused(format!(
+        ApiError::refused(format!(
             "no dead or removed server is called {name}; to list the servers: baton server list"
         ))
     })
 }
 
 pub(crate) async fn remove(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(name): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    let node: NodeName = parsed(&name)?;
-    operate(&handle, Operation::Remove { node, person: body.person }).await
+    let node: NodeName = parse_param(&name)?;
+    submit(&handle, Operation::Remove { node, person: body.person }).await
 }
 
 pub(crate) async fn dismiss(
-    State(handle): Node,
+    State(handle): NodeExtractor,
     Path(name): Path<String>,
-    Body(body): Body<ByPerson>,
+    Body(body): Body<AdminRequest>,
 ) -> Reply<Accepted> {
-    let node: NodeName = parsed(&name)?;
-    operate(&handle, Operation::Dismiss { node, person: body.person }).await
+    let node: NodeName = parse_param(&name)?;
+    submit(&handle, Operation::Dismiss { node, person: body.person }).await
 }
 
-pub(crate) async fn leave(State(node): Node, Body(body): Body<ByPerson>) -> Reply<Accepted> {
-    operate(&node, Operation::Leave { person: body.person }).await
+pub(crate) async fn leave(
+    State(node): NodeExtractor,
+    Body(body): Body<AdminRequest>,
+) -> Reply<Accepted> {
+    submit(&node, Operation::Leave { person: body.person }).await
 }

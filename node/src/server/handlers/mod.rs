@@ -4,13 +4,13 @@ pub(crate) mod builds;
 pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod groups;
-pub(crate) mod lines;
 pub(crate) mod members;
 pub(crate) mod monitoring;
 pub(crate) mod plans;
 pub(crate) mod releases;
 pub(crate) mod rollouts;
 pub(crate) mod settings;
+pub(crate) mod snippets;
 pub(crate) mod transfers;
 
 use axum::Json;
@@ -20,37 +20,37 @@ use baton_protocol::node::{Operation, OperationResponse};
 
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
-use baton_api::problem::Problem;
+use baton_api::error::ApiError;
 use baton_api::request::Accepted;
 
-pub(crate) type Node = State<NodeHandle>;
-pub(crate) type Monitored = State<Monitor>;
-pub(crate) type Reply<T> = Result<Json<T>, Problem>;
+pub(crate) type NodeExtractor = State<NodeHandle>;
+pub(crate) type MonitorExtractor = State<Monitor>;
+pub(crate) type Reply<T> = Result<Json<T>, ApiError>;
 
-/// JSON body of a request. Errors in it are reported as a [`Problem`].
+/// JSON body of a request. Errors in it are reported as a [`ApiError`].
 #[derive(FromRequest)]
-#[from_request(via(Json), rejection(Problem))]
+#[from_request(via(Json), rejection(ApiError))]
 pub(crate) struct Body<T>(pub(crate) T);
 
 /// Query string of a request.
 #[derive(FromRequestParts)]
-#[from_request(via(axum::extract::Query), rejection(Problem))]
+#[from_request(via(axum::extract::Query), rejection(ApiError))]
 pub(crate) struct Query<T>(pub(crate) T);
 
-pub(crate) async fn look<T: Send + 'static>(
+pub(crate) async fn inspect<T: Send + 'static>(
     node: &NodeHandle,
     view: impl FnOnce(&baton_protocol::node::Node, Instant) -> T + Send + 'static,
 ) -> Reply<T> {
-    node.look(view).await.map(Json).ok_or_else(|| Problem::busy("the node is shutting down"))
+    node.inspect(view).await.map(Json).ok_or_else(|| ApiError::busy("the node is shutting down"))
 }
 
-pub(crate) fn parsed<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|error: T::Err| Problem::refused(error.to_string()))
+pub(crate) fn parse_param<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, ApiError> {
+    text.parse().map_err(|error: T::Err| ApiError::refused(error.to_string()))
 }
 
-pub(crate) async fn operate(node: &NodeHandle, operation: Operation) -> Reply<Accepted> {
+pub(crate) async fn submit(node: &NodeHandle, operation: Operation) -> Reply<Accepted> {
     let mut accepted = Accepted::default();
-    match node.operate(operation).await? {
+    match node.submit(operation).await? {
         OperationResponse::Done => {}
         OperationResponse::Rollout(rollout) => accepted.rollout = Some(rollout.to_string()),
         OperationResponse::Maintenance(maintenance) => accepted.maintenance = Some(maintenance),

@@ -3,21 +3,21 @@
 use axum::Json;
 use axum::extract::State;
 
-use super::{Body, Monitored, Reply};
-use crate::server::access::Access;
-use baton_api::monitoring::{Link, Trial};
-use baton_api::request::ByPerson;
+use super::{Body, MonitorExtractor, Reply};
+use crate::server::web_auth::WebAuth;
+use baton_api::monitoring::{NotificationTestResult, SignInLink};
+use baton_api::request::AdminRequest;
 
-pub(crate) async fn make_link(
-    State(access): State<Access>,
-    Body(body): Body<ByPerson>,
-) -> Reply<Link> {
-    access.link(body.person).map(Json)
+pub(crate) async fn create_link(
+    State(auth): State<WebAuth>,
+    Body(body): Body<AdminRequest>,
+) -> Reply<SignInLink> {
+    auth.create_link(body.person).map(Json)
 }
 
-pub(crate) async fn try_notifications(
-    State(monitor): Monitored,
-    Body(body): Body<ByPerson>,
-) -> Json<Vec<Trial>> {
-    Json(monitor.notifier.try_all(&monitor, &body.person).await)
+pub(crate) async fn send_test_notifications(
+    State(monitor): MonitorExtractor,
+    Body(body): Body<AdminRequest>,
+) -> Json<Vec<NotificationTestResult>> {
+    Json(monitor.notifier.send_test(&monitor, &body.person).await)
 }

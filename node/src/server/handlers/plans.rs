@@ -10,137 +10,160 @@ use baton_base::id::{GroupName, ServiceName};
 use baton_release::header::ReadHeader as _;
 use baton_spec::task::TaskSummary;
 
-use super::{Body, Node, Reply, look, parsed};
+use super::{Body, NodeExtractor, Reply, inspect, parse_param};
 use crate::driver::{NodeHandle, SeedError};
-use crate::monitor::{fitness, needs};
-use baton_api::needs::{Lacking, NeedsRequest};
-use baton_api::problem::Problem;
+use crate::monitor::{release_preflight, requirements};
+use baton_api::error::ApiError;
 use baton_api::request::PlanRequest;
-use baton_api::{Question, settings, view};
+use baton_api::requirements::{MissingRequirements, RequirementsRequest};
+use baton_api::{LeaderQuery, settings, view};
 use baton_host::store::ReleaseFile;
-use baton_service::fitness::Needs;
+use baton_service::preflight::PreflightRequirements;
 use baton_source::definition;
 
 /// Time for an election and the first reports of the servers.
-const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause before a provisional plan is made again.
-const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
+const REPLAN_DELAY: Duration = Duration::from_millis(250);
 
-pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::Plan> {
+pub(crate) async fn plan(
+    State(node): NodeExtractor,
+    Body(body): Body<PlanRequest>,
+) -> Reply<view::RolloutPlan> {
     let PlanRequest { group, release, directory, service, allow_downtime } = body;
-    let (mut obstacles, files) = (Vec::new(), directory.clone());
+    let (mut blockers, files) = (Vec::new(), directory.clone());
     let planned = match (release, directory) {
-        (Some(release), _) => view::Planned::Release(release),
-        (None, None) => view::Planned::Nothing,
+        (Some(release), _) => view::PlannedRelease::Release(release),
+        (None, None) => view::PlannedRelease::Nothing,
         (None, Some(directory)) => {
             // A release file is signed already.
-            if !node.publishes() && !directory.is_file() {
-                obstacles.push(SeedError::NotAPublisher.to_string());
+            if !node.can_publish() && !directory.is_file() {
+                blockers.push(SeedError::NotAPublisher.to_string());
             }
-            let inspected = tokio::task::spawn_blocking(move || inspect(&directory, service)).await;
-            match inspected.map_err(Problem::busy)? {
-                Ok((service, tasks)) => view::Planned::New(service, tasks),
+            let inspected =
+                tokio::task::spawn_blocking(move || inspect_source(&directory, service)).await;
+            match inspected.map_err(ApiError::busy)? {
+                Ok((service, tasks)) => view::PlannedRelease::New(service, tasks),
                 Err(error) => {
-                    obstacles.push(error);
-                    view::Planned::Nothing
+                    blockers.push(error);
+                    view::PlannedRelease::Nothing
                 }
             }
         }
     };
-    let orders = {
+    let permission_error = {
         let group = group.clone();
-        look(&node, move |this, _| {
-            this.check_operator_rights(&group).err().map(|it| it.to_string())
+        inspect(&node, move |node_state, _| {
+            node_state.check_operator_rights(&group).err().map(|it| it.to_string())
         })
     };
-    obstacles.extend(orders.await?.0);
-    let mut plan = plan_of(&node, group, planned, files, allow_downtime).await?;
-    obstacles.extend(plan.blocked.take());
-    plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
+    blockers.extend(permission_error.await?.0);
+    let mut plan = build_plan(&node, group, planned, files, allow_downtime).await?;
+    blockers.extend(plan.blocked.take());
+    plan.blocked = (!blockers.is_empty()).then(|| blockers.join("; "));
     Ok(Json(plan))
 }
 
-pub(crate) async fn lacking(
-    State(node): Node,
+pub(crate) async fn unmet_requirements(
+    State(node): NodeExtractor,
     axum::extract::Path(group): axum::extract::Path<String>,
-    Body(NeedsRequest { servers, demands }): Body<NeedsRequest>,
-) -> Reply<Lacking> {
-    let group: GroupName = parsed(&group)?;
+    Body(RequirementsRequest { servers, demands }): Body<RequirementsRequest>,
+) -> Reply<MissingRequirements> {
+    let group: GroupName = parse_param(&group)?;
     let demands = match demands {
         Some(demands) => demands,
-        None => needs::of_group(&node, group.clone()).await.unwrap_or_default(),
+        None => requirements::for_group(&node, group.clone()).await.unwrap_or_default(),
     };
     Ok(Json(
-        needs::ask(&node, group, servers.iter().map(ToString::to_string).collect_set(), demands)
-            .await,
+        requirements::check_servers(
+            &node,
+            group,
+            servers.iter().map(ToString::to_string).collect_set(),
+            demands,
+        )
+        .await,
     ))
 }
 
 /// Returns the plan for a release. Right after a restart of daemons or an election, it would name obstacles that are about to
 /// vanish, so the mesh gets time to settle. `files` is the directory of a new release.
-pub(crate) async fn plan_of(
+pub(crate) async fn build_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::Planned,
+    planned: view::PlannedRelease,
     files: Option<PathBuf>,
     allow_downtime: bool,
-) -> Result<view::Plan, Problem> {
-    let until = tokio::time::Instant::now() + SETTLES_WITHIN;
+) -> Result<view::RolloutPlan, ApiError> {
+    let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
     loop {
         let name = group.clone();
-        let is_joining = look(node, move |this, _| view::is_joining(this, &name)).await?.0;
-        let plan = present_plan(node, group.clone(), planned.clone(), allow_downtime).await;
+        let is_joining =
+            inspect(node, move |node_state, _| view::is_joining(node_state, &name)).await?.0;
+        let plan = current_plan(node, group.clone(), planned.clone(), allow_downtime).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
-        if !is_provisional || tokio::time::Instant::now() >= until {
-            let other_values = other_values(node, group.clone(), planned.clone()).await?;
-            let (traits, needs) = facts(node, group, planned, files).await?;
+        if !is_provisional || tokio::time::Instant::now() >= deadline {
+            let other_values =
+                variable_mismatch_warning(node, group.clone(), planned.clone()).await?;
+            let (traits, requirements) =
+                read_release_properties(node, group, planned, files).await?;
             let mut plan = plan?.for_release(traits);
             plan.warnings.extend(other_values);
-            fitness::add_to(&mut plan, node, &needs).await;
-            plan.blocked = plan.blocked.take().or_else(|| plan.unfitness());
+            release_preflight::add_to_plan(&mut plan, node, &requirements).await;
+            plan.blocked = plan.blocked.take().or_else(|| plan.preflight_failure());
             return Ok(plan);
         }
-        tokio::time::sleep(PLAN_AGAIN_AFTER).await;
+        tokio::time::sleep(REPLAN_DELAY).await;
     }
 }
 
 /// Returns the warning about a release that was built with other variables. This node compares them, and not the leader: the answer
 /// would let any server try out the values of other groups.
-async fn other_values(
+async fn variable_mismatch_warning(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::Planned,
-) -> Result<Option<String>, Problem> {
-    let view::Planned::Release(text) = planned else { return Ok(None) };
-    let warning = look(node, move |this, _| {
-        settings::other_values_in_words(this, &group, view::find_release(this, &group, &text)?)
+    planned: view::PlannedRelease,
+) -> Result<Option<String>, ApiError> {
+    let view::PlannedRelease::Release(text) = planned else { return Ok(None) };
+    let warning = inspect(node, move |node_state, _| {
+        settings::build_variables_warning(
+            node_state,
+            &group,
+            view::find_release(node_state, &group, &text)?,
+        )
     });
     Ok(warning.await?.0)
 }
 
 /// Returns whether a release has no process, and what it needs. The log does not say that, so only a node with the release's files knows it.
-async fn facts(
+async fn read_release_properties(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::Planned,
+    planned: view::PlannedRelease,
     files: Option<PathBuf>,
-) -> Result<(Option<view::ReleaseTraits>, Needs), Problem> {
-    let found = look(node, move |this, _| {
-        let (view::Planned::Release(text) | view::Planned::NewOrEarlier(text)) = planned else {
+) -> Result<(Option<view::ReleaseTraits>, PreflightRequirements), ApiError> {
+    let found = inspect(node, move |node_state, _| {
+        let (view::PlannedRelease::Release(text) | view::PlannedRelease::NewOrEarlier(text)) =
+            planned
+        else {
             return None;
         };
-        let release = view::find_release(this, &group, &text)?;
-        let group = this.cluster().groups().get(&group)?;
+        let release = view::find_release(node_state, &group, &text)?;
+        let group = node_state.cluster().groups().get(&group)?;
         Some((release, group.completed.contains(&release), group.stable == Some(release)))
     });
     let (found, store) = (found.await?.0, node.store());
-    let is_return = found.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
+    let is_rollback = found.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
     let read = tokio::task::spawn_blocking(move || {
         let Some((release, has_served, _)) = found else {
             return Some((
                 None,
-                files.and_then(|it| Some(Needs::of(&definition::spec_of(&it)?, &it)))?,
+                files.and_then(|directory| {
+                    Some(PreflightRequirements::for_release(
+                        &definition::spec_of(&directory)?,
+                        &directory,
+                    ))
+                })?,
             ));
         };
         let manifest = store.manifest(release).ok()?;
@@ -148,33 +171,35 @@ async fn facts(
         // Nothing may bar the way back to a release that has served.
         let tree = store.tree(release).ok().filter(|_| !has_served);
         Some((
-            Some(view::ReleaseTraits::of(spec)),
-            tree.map(|tree| Needs::of(spec, &tree)).unwrap_or_default(),
+            Some(view::ReleaseTraits::from_spec(spec)),
+            tree.map(|tree| PreflightRequirements::for_release(spec, &tree)).unwrap_or_default(),
         ))
     });
-    let (traits, mut needs) = read.await.map_err(Problem::busy)?.unwrap_or_default();
-    needs.is_return = is_return;
-    Ok((traits, needs))
+    let (traits, mut requirements) = read.await.map_err(ApiError::busy)?.unwrap_or_default();
+    requirements.is_rollback = is_rollback;
+    Ok((traits, requirements))
 }
 
 /// Returns the plan of the leader, or that of this node if no other node leads.
-async fn present_plan(
+async fn current_plan(
     node: &NodeHandle,
     group: GroupName,
-    planned: view::Planned,
+    planned: view::PlannedRelease,
     allow_downtime: bool,
-) -> Result<view::Plan, Problem> {
-    let question = if allow_downtime { Question::PlanWithDowntime } else { Question::Plan };
-    let question = question(group.clone(), planned.clone());
-    if let Some(plan) = node.ask_leader::<view::Plan>(&question).await {
+) -> Result<view::RolloutPlan, ApiError> {
+    let query = if allow_downtime { LeaderQuery::PlanWithDowntime } else { LeaderQuery::Plan };
+    let query = query(group.clone(), planned.clone());
+    if let Some(plan) = node.query_leader::<view::RolloutPlan>(&query).await {
         return Ok(plan);
     }
-    let plan = look(node, move |this, now| view::plan(this, now, &group, &planned, allow_downtime));
-    plan.await?.0.map_err(Problem::refused)
+    let plan = inspect(node, move |node_state, now| {
+        view::plan(node_state, now, &group, &planned, allow_downtime)
+    });
+    plan.await?.0.map_err(ApiError::refused)
 }
 
 /// Returns the service and the tasks of the release that a directory or a release file would give.
-fn inspect(
+fn inspect_source(
     source: &Path,
     service: Option<ServiceName>,
 ) -> Result<(ServiceName, Vec<TaskSummary>), String> {

@@ -9,60 +9,67 @@ use baton_protocol::node::{Operation, OperationError};
 use baton_release::header::ReadHeader as _;
 use baton_rollout::legacy_text::VERSION_TAKEN;
 
-use super::{Body, Node, Reply};
-use crate::driver::{NodeHandle, Seed, SeedError};
-use baton_api::problem::{Problem, ProblemKind};
+use super::{Body, NodeExtractor, Reply};
+use crate::driver::{NodeHandle, SeedError, SeedSpec};
+use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::request::SeedRequest;
 use baton_api::view;
-use baton_host::build_job::Job;
+use baton_host::build_job::BuildJob;
 use baton_host::store::PackProgress;
 
 pub(crate) async fn seed(
-    State(node): Node,
+    State(node): NodeExtractor,
     Body(body): Body<SeedRequest>,
-) -> Reply<view::SeededView> {
+) -> Reply<view::SeedResult> {
     let SeedRequest { source, service, version, origin, build, job } = body;
-    seed_and_register(&node, Seed { source, service, version, origin, build, job: job.map(Job) })
-        .await
+    seed_and_register(
+        &node,
+        SeedSpec { source, service, version, origin, build, job: job.map(BuildJob) },
+    )
+    .await
 }
 
 /// Makes a release, and registers it in the mesh.
-pub(crate) async fn seed_and_register(node: &NodeHandle, seed: Seed) -> Reply<view::SeededView> {
+pub(crate) async fn seed_and_register(
+    node: &NodeHandle,
+    seed: SeedSpec,
+) -> Reply<view::SeedResult> {
     let mut attempts =
         if seed.version.is_none() && seed.source.is_dir() { VERSION_ATTEMPTS } else { 1 };
     let (seeded, header, registered) = loop {
         let seeded = node.seed(seed.clone()).await.map_err(|error| match error {
-            SeedError::Ending | SeedError::Unsigned => Problem::busy(error),
-            SeedError::Incomplete(_) => Problem::new(ProblemKind::Conflict, error),
-            _ => Problem::refused(error),
+            SeedError::ShuttingDown | SeedError::Unsigned => ApiError::busy(error),
+            SeedError::Incomplete(_) => ApiError::new(ApiErrorKind::Conflict, error),
+            _ => ApiError::refused(error),
         })?;
-        let header = seeded.header.header().map_err(Problem::refused)?;
+        let header = seeded.header.header().map_err(ApiError::refused)?;
         attempts -= 1;
-        match node.operate(Operation::Register { header: seeded.header.clone() }).await {
+        match node.submit(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has chosen the same second.
-            Err(OperationError::Refused(why)) if attempts > 0 && why.contains(VERSION_TAKEN) => {}
+            Err(OperationError::Refused(reason))
+                if attempts > 0 && reason.contains(VERSION_TAKEN) => {}
             registered => break (seeded, header, registered),
         }
     };
-    let obstacle = match registered {
+    let blocker = match registered {
         Ok(_) => None,
-        Err(OperationError::NoQuorum(why)) => Some(format!("no quorum: {why}")),
+        Err(OperationError::NoQuorum(reason)) => Some(format!("no quorum: {reason}")),
         Err(other) => return Err(other.into()),
     };
-    Ok(Json(view::SeededView {
+    Ok(Json(view::SeedResult {
         release: seeded.header.id().to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),
         size_bytes: header.size_bytes,
         files: header.files,
-        known: seeded.known,
-        registered: obstacle.is_none(),
-        obstacle,
+        known: seeded.already_staged,
+        registered: blocker.is_none(),
+        obstacle: blocker,
     }))
 }
 
-pub(crate) async fn seeds(State(node): Node) -> Json<Vec<view::SeedView>> {
-    let view = |(source, progress): (PathBuf, PackProgress)| view::SeedView {
+pub(crate) async fn seeds(State(node): NodeExtractor) -> Json<Vec<view::SeedProgress>> {
+    let view = |(source, progress): (PathBuf, PackProgress)| view::SeedProgress {
         source: source.display().to_string(),
         directory: source.display().to_string(),
         files_done: progress.files_done,

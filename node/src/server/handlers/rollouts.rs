@@ -10,85 +10,90 @@ use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::repeated_command::RepeatAction;
 use baton_rollout::cluster::rollback::RollbackLimits;
 
-use super::{Body, Node, Query, Reply, look, operate, parsed};
+use super::{Body, NodeExtractor, Query, Reply, inspect, parse_param, submit};
 use crate::driver::NodeHandle;
-use crate::monitor::site;
-use baton_api::problem::{Problem, ProblemKind};
+use crate::monitor::site_check;
+use baton_api::error::{ApiError, ApiErrorKind};
 use baton_api::request::{
-    Accepted, ActionRequest, DeployRequest, LimitsRequest, OrderRequest, OverrideRequest,
-    RestartRequest, TaskRequest, Which,
+    Accepted, ActionRequest, DeployRequest, LimitsRequest, OverrideRequest, RestartRequest,
+    RolloutCommandRequest, RolloutQuery, TaskRequest,
 };
-use baton_api::{Question, view};
+use baton_api::{LeaderQuery, view};
 
 /// Times that a rollout is ordered while its group keeps changing.
-const ORDERS_MAX: usize = 4;
+const START_ATTEMPTS_MAX: usize = 4;
 
 pub(crate) async fn rollout(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
-    Query(which): Query<Which>,
+    Query(selector): Query<RolloutQuery>,
 ) -> Reply<view::RolloutView> {
-    let name: GroupName = parsed(&group)?;
-    let id = which.id.as_deref().map(parsed::<RolloutId>).transpose()?;
-    let question = Question::Rollout(name.clone(), id);
-    if let Some(Some(view)) = node.ask_leader::<Option<view::RolloutView>>(&question).await {
+    let name: GroupName = parse_param(&group)?;
+    let id = selector.id.as_deref().map(parse_param::<RolloutId>).transpose()?;
+    let query = LeaderQuery::Rollout(name.clone(), id);
+    if let Some(Some(view)) = node.query_leader::<Option<view::RolloutView>>(&query).await {
         return Ok(Json(view));
     }
-    let Json(found) = look(&node, move |this, now| view::rollout(this, now, &name, id)).await?;
+    let Json(found) =
+        inspect(&node, move |node_state, now| view::rollout(node_state, now, &name, id)).await?;
     let none = || match id {
-        Some(id) => Problem::unknown(format!("there is no rollout {id} on {group}")),
-        None => Problem::unknown(format!("there was no rollout on {group} yet")),
+        Some(id) => ApiError::unknown(format!("there is no rollout {id} on {group}")),
+        None => ApiError::unknown(format!("there was no rollout on {group} yet")),
     };
     found.map(Json).ok_or_else(none)
 }
 
 pub(crate) async fn past_rollouts(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
-) -> Reply<Vec<view::PastRollout>> {
-    let name: GroupName = parsed(&group)?;
-    let found = look(&node, move |this, _| view::past_rollouts(this, &name)).await?.0;
-    found.map(Json).ok_or_else(|| Problem::unknown(format!("there is no group {group}")))
+) -> Reply<Vec<view::PastRolloutView>> {
+    let name: GroupName = parse_param(&group)?;
+    let found =
+        inspect(&node, move |node_state, _| view::past_rollouts(node_state, &name)).await?.0;
+    found.map(Json).ok_or_else(|| ApiError::unknown(format!("there is no group {group}")))
 }
 
-pub(crate) async fn order(
-    State(node): Node,
+pub(crate) async fn steer(
+    State(node): NodeExtractor,
     Path(group): Path<String>,
-    Body(body): Body<OrderRequest>,
+    Body(body): Body<RolloutCommandRequest>,
 ) -> Reply<Accepted> {
-    let OrderRequest { order, person } = body;
-    operate(&node, Operation::Steer { group: parsed(&group)?, order, person }).await
+    let RolloutCommandRequest { order, person } = body;
+    submit(&node, Operation::Steer { group: parse_param(&group)?, order, person }).await
 }
 
 pub(crate) async fn limit_rollback(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(body): Body<LimitsRequest>,
 ) -> Reply<Accepted> {
     let LimitsRequest { max_unavailable, allow_downtime, person } = body;
     let limits = RollbackLimits { max_unavailable, allow_downtime };
-    operate(&node, Operation::LimitRollback { group: parsed(&group)?, limits, person }).await
+    submit(&node, Operation::LimitRollback { group: parse_param(&group)?, limits, person }).await
 }
 
 pub(crate) async fn act(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(body): Body<ActionRequest>,
 ) -> Reply<Accepted> {
-    give_offered_order(&node, parsed(&group)?, body).await.map(Json)
+    submit_confirmed_action(&node, parse_param(&group)?, body).await.map(Json)
 }
 
 pub(crate) async fn settle_task(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path((group, task)): Path<(String, String)>,
     Body(body): Body<TaskRequest>,
 ) -> Reply<Accepted> {
-    let (group, task) = (parsed(&group)?, parsed(&task)?);
+    let (group, task) = (parse_param(&group)?, parse_param(&task)?);
     let TaskRequest { is_done, person } = body;
-    operate(&node, Operation::SettleTask { group, task, is_done, person }).await
+    submit(&node, Operation::SettleTask { group, task, is_done, person }).await
 }
 
-pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -> Reply<Accepted> {
+pub(crate) async fn deploy(
+    State(node): NodeExtractor,
+    Body(body): Body<DeployRequest>,
+) -> Reply<Accepted> {
     let DeployRequest {
         group,
         release: text,
@@ -98,16 +103,17 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
         after,
         person,
     } = body;
-    let after = after.as_deref().map(parsed).transpose()?;
-    let (name, wanted) = (group.clone(), text.clone());
-    let goes_back = direction == RolloutDirection::Back;
-    let Json(found) = look(&node, move |this, _| {
-        let earlier = this.cluster().earlier_release(&name, &wanted).filter(|_| goes_back);
-        earlier.or_else(|| view::find_release(this, &name, &wanted))
+    let after = after.as_deref().map(parse_param).transpose()?;
+    let (name, release_name) = (group.clone(), text.clone());
+    let is_rollback = direction == RolloutDirection::Back;
+    let Json(found) = inspect(&node, move |node_state, _| {
+        let earlier =
+            node_state.cluster().earlier_release(&name, &release_name).filter(|_| is_rollback);
+        earlier.or_else(|| view::find_release(node_state, &name, &release_name))
     })
     .await?;
     let release = found.ok_or_else(|| {
-        Problem::refused(format!(
+        ApiError::refused(format!(
             "{group} has no release {text}; to list those that it has: baton release list"
         ))
     })?;
@@ -121,17 +127,19 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
         allow_downtime,
     };
     match start_rollout(&node, &group, deploy.clone()).await {
-        Err(conflict) if conflict.kind == ProblemKind::Conflict => {
+        Err(conflict) if conflict.kind == ApiErrorKind::Conflict => {
             // Below the sixth level, the log refuses a repeated deployment. This node has applied that refusal, so its state is current.
-            let is_lower =
-                |this: &baton_protocol::node::Node| this.cluster().level() < Level::SIXTH;
-            let found =
-                look(&node, move |this, _| this.repetition(deploy).filter(|_| is_lower(this)));
+            let is_lower = |node_state: &baton_protocol::node::Node| {
+                node_state.cluster().level() < Level::SIXTH
+            };
+            let found = inspect(&node, move |node_state, _| {
+                node_state.repetition(deploy).filter(|_| is_lower(node_state))
+            });
             let id = match found.await?.0.ok_or(conflict)? {
                 RepeatAction::Follow(id) => id,
                 RepeatAction::Retry(id) => {
                     // A failed task refuses this, and the reason of the pause says what to do about it.
-                    let _ = operate(
+                    let _ = submit(
                         &node,
                         Operation::Steer { group, order: RolloutOperation::Resume, person },
                     )
@@ -141,7 +149,7 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
             };
             Ok(Json(Accepted { rollout: Some(id.to_string()), ..Accepted::default() }))
         }
-        answer => answer,
+        response => response,
     }
 }
 
@@ -150,7 +158,7 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
 pub(crate) async fn start_rollout(
     node: &NodeHandle,
     group: &GroupName,
-    order: Operation,
+    operation: Operation,
 ) -> Reply<Accepted> {
     let state = async || {
         let name = group.clone();
@@ -160,56 +168,58 @@ pub(crate) async fn start_rollout(
                 .is_none_or(|it| it.catches_up)
                 .then(|| (group.generation, group.last_rollout()))
         };
-        node.look(move |this, _| of(this.cluster().groups().get(&name)?)).await.flatten()
+        node.inspect(move |node_state, _| of(node_state.cluster().groups().get(&name)?))
+            .await
+            .flatten()
     };
-    for _ in 1..ORDERS_MAX {
+    for _ in 1..START_ATTEMPTS_MAX {
         let before = state().await;
-        let answer = operate(node, order.clone()).await;
-        let is_conflict = answer.as_ref().is_err_and(|it| it.kind == ProblemKind::Conflict);
+        let response = submit(node, operation.clone()).await;
+        let is_conflict = response.as_ref().is_err_and(|it| it.kind == ApiErrorKind::Conflict);
         let is_overtaken = |(old, new): ((_, _), (_, _))| old.0 != new.0 && old.1 == new.1;
         if !is_conflict || !before.zip(state().await).is_some_and(is_overtaken) {
-            return answer;
+            return response;
         }
     }
-    operate(node, order).await
+    submit(node, operation).await
 }
 
 pub(crate) async fn restart(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
     Body(body): Body<RestartRequest>,
 ) -> Reply<Accepted> {
     let RestartRequest { node: only, person } = body;
-    let group: GroupName = parsed(&group)?;
+    let group: GroupName = parse_param(&group)?;
     start_rollout(&node, &group, Operation::Restart { group: group.clone(), node: only, person })
         .await
 }
 
 pub(crate) async fn override_permit(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(permit): Path<String>,
     Body(body): Body<OverrideRequest>,
 ) -> Reply<Accepted> {
-    let permit: PermitId = parsed(&permit)?;
+    let permit: PermitId = parse_param(&permit)?;
     let OverrideRequest { fenced, reason, person } = body;
-    operate(&node, Operation::Override { permit, fenced, reason, person }).await
+    submit(&node, Operation::Override { permit, fenced, reason, person }).await
 }
 
 /// Gives an order that a person has confirmed, unless the rollout has changed since.
-pub(crate) async fn give_offered_order(
+pub(crate) async fn submit_confirmed_action(
     node: &NodeHandle,
     group: GroupName,
     ActionRequest { order, state, person }: ActionRequest,
-) -> Result<Accepted, Problem> {
+) -> Result<Accepted, ApiError> {
     let name = group.clone();
-    let operation = look(node, move |this, now| {
-        let (group, present) = (name, this.cluster().groups());
-        let view = view::rollout_summary(this, now, &group, None)?;
+    let operation = inspect(node, move |node_state, now| {
+        let (group, groups) = (name, node_state.cluster().groups());
+        let view = view::rollout_summary(node_state, now, &group, None)?;
         view.actions.iter().find(|it| it.order == order && it.state == state)?;
         if !view.over {
             return Some(Operation::Steer { group, order, person });
         }
-        let release = present.get(&group)?.rollback_target()?;
+        let release = groups.get(&group)?.rollback_target()?;
         Some(Operation::Deploy {
             group,
             release,
@@ -222,20 +232,20 @@ pub(crate) async fn give_offered_order(
     });
     let done = match operation.await?.0 {
         Some(rollback @ Operation::Deploy { .. }) => start_rollout(node, &group, rollback).await,
-        Some(order) => operate(node, order).await,
+        Some(order) => submit(node, order).await,
         None => {
             let text = format!(
                 "the rollout of {group} has changed meanwhile, so nothing was done; look at it again"
             );
-            Err(Problem::new(ProblemKind::Conflict, text))
+            Err(ApiError::new(ApiErrorKind::Conflict, text))
         }
     };
     done.map(|accepted| accepted.0)
 }
 
 pub(crate) async fn sites(
-    State(node): Node,
+    State(node): NodeExtractor,
     Path(group): Path<String>,
 ) -> Reply<Vec<view::SiteView>> {
-    Ok(Json(site::of(&node, parsed(&group)?).await))
+    Ok(Json(site_check::fetch(&node, parse_param(&group)?).await))
 }

@@ -14,33 +14,33 @@ use libp2p::tls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::routes::{self, Caller, Limits};
-use super::upload::Uploads;
+use super::routes::{self, KeyLimits, RemoteClient};
+use super::upload::UploadDir;
 use crate::driver::NodeHandle;
-use baton_host::connection::{TlsStream, accept, config};
-use baton_host::quota::Places;
+use baton_host::connection::{TlsStream, accept, tls_config};
+use baton_host::connection_limit::ConnectionLimiter;
 
 /// Connections that may be in the handshake, or belong to keys that the mesh does not know.
-const STRANGERS_MAX: usize = 64;
+const UNAUTHORIZED_CONNECTIONS_MAX: usize = 64;
 
 /// Connections of known keys. Each deployment has one.
-const CALLERS_MAX: usize = 64;
+const AUTHORIZED_CONNECTIONS_MAX: usize = 64;
 
 /// Connections of one key, so that a stolen one leaves room for the others.
-const CALLERS_PER_KEY: usize = 8;
+const CONNECTIONS_PER_KEY_MAX: usize = 8;
 
 /// Timeout for the handshake of a connection.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time in which an unknown key is told that it is unknown.
-const REFUSED_WITHIN: Duration = Duration::from_secs(5);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after a connection could not be accepted, for example because there are too many open files.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reason why no deployments from outside can be accepted.
 #[derive(Debug, thiserror::Error)]
-pub enum RemoteError {
+pub enum RemoteListenerError {
     /// The address cannot be used.
     #[error("cannot accept deployments from outside on {address}: {cause}; set remote_listen")]
     Listen {
@@ -58,23 +58,23 @@ pub enum RemoteError {
 }
 
 /// Parts that all connections share.
-struct Listener {
+struct RemoteListener {
     node: NodeHandle,
     tls: tls::Config,
     router: Router,
-    strangers: Places,
+    unauthorized: ConnectionLimiter,
     /// Keys of the open connections, each as often as it has some.
-    callers: Mutex<Vec<KeyId>>,
+    connected_keys: Mutex<Vec<KeyId>>,
 }
 
 /// Place of a connection. It is free again when this is dropped.
-struct Place<'a>(&'a Listener, KeyId);
+struct ConnectionSlot<'a>(&'a RemoteListener, KeyId);
 
-impl Drop for Place<'_> {
+impl Drop for ConnectionSlot<'_> {
     fn drop(&mut self) {
-        let mut callers = self.0.callers();
-        if let Some(at) = callers.iter().position(|key| *key == self.1) {
-            callers.swap_remove(at);
+        let mut keys = self.0.lock_keys();
+        if let Some(at) = keys.iter().position(|key| *key == self.1) {
+            keys.swap_remove(at);
         }
     }
 }
@@ -82,77 +82,80 @@ impl Drop for Place<'_> {
 /// Binds the address, and serves deployments from outside while the returned future is polled. `seed` is that of the node's key.
 ///
 /// # Errors
-/// See [`RemoteError`].
+/// See [`RemoteListenerError`].
 pub async fn serve(
     address: SocketAddr,
     seed: [u8; 32],
     data_dir: &Path,
     node: NodeHandle,
-) -> Result<impl Future<Output = ()> + use<>, RemoteError> {
-    let uploads = Uploads::in_directory(data_dir.join("uploads")).map_err(RemoteError::Uploads)?;
-    let tls = config(seed).map_err(RemoteError::Certificate)?;
+) -> Result<impl Future<Output = ()> + use<>, RemoteListenerError> {
+    let uploads =
+        UploadDir::open(data_dir.join("uploads")).map_err(RemoteListenerError::Uploads)?;
+    let tls = tls_config(seed).map_err(RemoteListenerError::Certificate)?;
     let bound = TcpListener::bind(address).await;
-    let bound = bound.map_err(|cause| RemoteError::Listen { address, cause })?;
+    let bound = bound.map_err(|cause| RemoteListenerError::Listen { address, cause })?;
     let unknown = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server";
-    let router = routes::all().serve(node.clone(), unknown).layer(Extension(uploads));
-    let router = router.layer(Extension(Limits::default()));
-    let (strangers, callers) = (Places::new(STRANGERS_MAX), Mutex::default());
-    let listener = Arc::new(Listener { node, tls, router, strangers, callers });
+    let router = routes::all().into_router(node.clone(), unknown).layer(Extension(uploads));
+    let router = router.layer(Extension(KeyLimits::default()));
+    let (unauthorized, keys) =
+        (ConnectionLimiter::new(UNAUTHORIZED_CONNECTIONS_MAX), Mutex::default());
+    let listener =
+        Arc::new(RemoteListener { node, tls, router, unauthorized, connected_keys: keys });
     tracing::info!(%address, "accepting deployments from outside the mesh");
     Ok(async move {
         loop {
             match bound.accept().await {
                 Ok((stream, from)) => {
                     let listener = Arc::clone(&listener);
-                    tokio::spawn(async move { listener.take(stream, from).await });
+                    tokio::spawn(async move { listener.handle_connection(stream, from).await });
                 }
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     })
 }
 
-impl Listener {
+impl RemoteListener {
     /// Serves a connection until it ends. A flood of strangers displaces only their own connections.
-    async fn take(&self, stream: TcpStream, from: SocketAddr) {
-        let begun = self.strangers.serve(from.ip(), async {
-            let accepted = timeout(HANDSHAKE_WITHIN, accept(self.tls.clone(), stream)).await;
+    async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
+        let handshake = self.unauthorized.serve(from.ip(), async {
+            let accepted = timeout(HANDSHAKE_TIMEOUT, accept(self.tls.clone(), stream)).await;
             let (key, stream) = accepted.ok().flatten()?;
-            let caller = Caller { key: KeyId(key.0) };
-            if routes::authorize(&self.node, caller).await.is_ok() {
-                return Some((caller, stream));
+            let client = RemoteClient { key: KeyId(key.0) };
+            if routes::authorize(&self.node, client).await.is_ok() {
+                return Some((client, stream));
             }
-            let _ = timeout(REFUSED_WITHIN, self.answer(caller, stream)).await;
+            let _ = timeout(REJECTION_TIMEOUT, self.serve_http(client, stream)).await;
             None
         });
-        let Ok(Some((caller, stream))) = begun.await else { return };
-        if let Some(_place) = self.enter(caller.key) {
-            self.answer(caller, stream).await;
+        let Ok(Some((client, stream))) = handshake.await else { return };
+        if let Some(_slot) = self.acquire_slot(client.key) {
+            self.serve_http(client, stream).await;
         }
     }
 
-    fn enter(&self, key: KeyId) -> Option<Place<'_>> {
-        let mut callers = self.callers();
-        let of_key = callers.iter().filter(|it| **it == key).count();
-        if callers.len() >= CALLERS_MAX || of_key >= CALLERS_PER_KEY {
+    fn acquire_slot(&self, key: KeyId) -> Option<ConnectionSlot<'_>> {
+        let mut keys = self.lock_keys();
+        let of_key = keys.iter().filter(|it| **it == key).count();
+        if keys.len() >= AUTHORIZED_CONNECTIONS_MAX || of_key >= CONNECTIONS_PER_KEY_MAX {
             return None;
         }
-        callers.push(key);
-        Some(Place(self, key))
+        keys.push(key);
+        Some(ConnectionSlot(self, key))
     }
 
-    fn callers(&self) -> MutexGuard<'_, Vec<KeyId>> {
+    fn lock_keys(&self) -> MutexGuard<'_, Vec<KeyId>> {
         // Each change is a single insertion or removal.
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connected_keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn answer(&self, caller: Caller, stream: TlsStream) {
-        let router = self.router.clone().layer(Extension(caller));
+    async fn serve_http(&self, client: RemoteClient, stream: TlsStream) {
+        let router = self.router.clone().layer(Extension(client));
         // hyper closes the connection if the next request does not come in time, which takes 30 seconds.
-        let served = http1::Builder::new()
+        let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-        if let Err(error) = served.await {
+        if let Err(error) = connection.await {
             tracing::debug!(%error, "connection from outside the mesh");
         }
     }

@@ -5,19 +5,19 @@
 //! Each order is signed by the key itself, so that all servers check it, and not only this one.
 //!
 //! * `listener`: limits for strangers
-//! * `routes`, `own_work`: calls; `upload`: release files that are received; `turns`: limits for each key
+//! * `routes`, `permission_handlers`: calls; `upload`: release files that are received; `turns`: limits for each key
 
+mod key_locks;
 mod listener;
-mod own_work;
+mod permission_handlers;
 mod routes;
-mod turns;
 mod upload;
 
-use super::Call;
+use super::ApiEndpoint;
 
-pub use listener::{RemoteError, serve};
+pub use listener::{RemoteListenerError, serve};
 
 /// Returns all calls from outside the mesh.
-pub fn calls() -> Vec<Call> {
-    routes::all().list()
+pub fn endpoints() -> Vec<ApiEndpoint> {
+    routes::all().into_endpoints()
 }

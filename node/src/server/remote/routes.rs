@@ -15,20 +15,22 @@ use baton_release::header::ReadHeader as _;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 
-use super::own_work;
-use super::turns::Turns;
-use super::upload::{Received, Uploads};
-use crate::driver::{NodeHandle, Seed};
-use crate::server::calls::Calls;
-use crate::server::handlers::plans::plan_of;
+use super::key_locks::KeyLocks;
+use super::permission_handlers;
+use super::upload::{UploadDir, UploadedFile};
+use crate::driver::{NodeHandle, SeedSpec};
+use crate::server::endpoints::RecordingRouter;
+use crate::server::handlers::plans::build_plan;
 use crate::server::handlers::rollouts;
-use crate::server::handlers::{Body, Node, Query, Reply, look, operate, parsed, releases};
-use baton_api::problem::Problem;
-use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
-use baton_api::request::{Accepted, Which};
+use crate::server::handlers::{
+    Body, NodeExtractor, Query, Reply, inspect, parse_param, releases, submit,
+};
+use baton_api::error::ApiError;
+use baton_api::remote_request::{CommandDraft, DraftRequest, OfferResponse, RemotePlanRequest};
+use baton_api::request::{Accepted, RolloutQuery};
 use baton_api::routes;
 use baton_api::view::SiteView;
-use baton_api::view::{self, Plan, Planned, RolloutView, SeededView};
+use baton_api::view::{self, PlannedRelease, RolloutPlan, RolloutView, SeedResult};
 use baton_host::store::ReleaseFile;
 use baton_host::{clock, keys};
 
@@ -37,76 +39,82 @@ const OFFER_BYTES_MAX: u64 = (MANIFEST_BYTES_MAX + COMMAND_BYTES_MAX + 1024) as 
 
 /// Part of the free disk space that one upload may fill: one of so many. Its release needs as much again, and up to four keys upload at
 /// the same time.
-const UPLOAD_SHARE: u64 = 8;
+const UPLOAD_SPACE_DIVISOR: u64 = 8;
 
 /// Pause after an order, before the next one of the same key. More orders would only fill the audit log.
-const ORDER_EVERY: Duration = Duration::from_secs(2);
+const COMMAND_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time in which a daemon that has just started hears from a leader.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
+const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Key that the other end has proved.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
+pub(super) struct RemoteClient {
     pub(super) key: KeyId,
 }
 
-pub(super) type From = Extension<Caller>;
+pub(super) type ClientExtractor = Extension<RemoteClient>;
 
 /// Limits of each key.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Limits {
-    uploads: Turns,
-    orders: Turns,
+pub(super) struct KeyLimits {
+    uploads: KeyLocks,
+    commands: KeyLocks,
 }
 
-pub(super) fn all() -> Calls<NodeHandle> {
-    Calls::new()
-        .add(routes::member(), member)
+pub(super) fn all() -> RecordingRouter<NodeHandle> {
+    RecordingRouter::new()
+        .add(routes::member(), membership_proof)
         .add(routes::offer(), offer)
         .add(routes::upload(), upload)
         .add(routes::plan_from_outside(), plan)
         .add(routes::draft(), draft)
-        .add(routes::order_from_outside(), order)
+        .add(routes::order_from_outside(), submit_signed)
         .add(routes::rollout(), rollout)
         .add(routes::sites(), sites)
-        .add(routes::past_rollouts(), own_work::past_rollouts)
-        .add(routes::draft_steering(), own_work::draft)
-        .add(routes::log_sources(), own_work::log_sources)
-        .add(routes::output_from_outside(), own_work::output)
-        .add(routes::builder(), own_work::builder)
-        .add(routes::call_builder(), own_work::call_builder)
+        .add(routes::past_rollouts(), permission_handlers::past_rollouts)
+        .add(routes::draft_steering(), permission_handlers::draft)
+        .add(routes::log_sources(), permission_handlers::log_sources)
+        .add(routes::output_from_outside(), permission_handlers::log_page)
+        .add(routes::builder(), permission_handlers::builder)
+        .add(routes::call_builder(), permission_handlers::call_builder)
 }
 
 /// Looks a key up. A daemon that has just started may not have applied the entry of a new key yet.
-async fn credential_of(node: &NodeHandle, key: KeyId) -> Result<Option<Credential>, Problem> {
-    let until = tokio::time::Instant::now() + CAUGHT_UP_WITHIN;
+async fn find_credential(node: &NodeHandle, key: KeyId) -> Result<Option<Credential>, ApiError> {
+    let deadline = tokio::time::Instant::now() + LOG_CATCH_UP_TIMEOUT;
     loop {
-        let seen = look(node, move |this, _| {
-            (this.cluster().credentials().get(key).cloned(), this.agent().has_current_log())
+        let snapshot = inspect(node, move |node_state, _| {
+            (
+                node_state.cluster().credentials().get(key).cloned(),
+                node_state.agent().has_current_log(),
+            )
         });
-        let (credential, is_current) = seen.await?.0;
-        if credential.is_some() || is_current || tokio::time::Instant::now() >= until {
+        let (credential, is_current) = snapshot.await?.0;
+        if credential.is_some() || is_current || tokio::time::Instant::now() >= deadline {
             return Ok(credential);
         }
-        tokio::time::sleep(CAUGHT_UP_WITHIN / 25).await;
+        tokio::time::sleep(LOG_CATCH_UP_TIMEOUT / 25).await;
     }
 }
 
 /// Returns the valid credential of a caller.
-pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Credential, Problem> {
-    let credential = credential_of(node, caller.key).await?.ok_or_else(|| {
-        Problem::refused(
+pub(super) async fn authorize(
+    node: &NodeHandle,
+    client: RemoteClient,
+) -> Result<Credential, ApiError> {
+    let credential = find_credential(node, client.key).await?.ok_or_else(|| {
+        ApiError::refused(
             "this mesh does not know the key; make one on the server that founded it: baton key new NAME --service \
              SERVICE --deploy GROUP",
         )
     })?;
     let name = &credential.name;
     if credential.is_revoked() {
-        return Err(Problem::refused(format!("the key {name} was revoked")));
+        return Err(ApiError::refused(format!("the key {name} was revoked")));
     }
     if credential.is_expired_at(clock::wall()) {
-        return Err(Problem::refused(format!("the key {name} has expired")));
+        return Err(ApiError::refused(format!("the key {name} has expired")));
     }
     Ok(credential)
 }
@@ -114,61 +122,70 @@ pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Crede
 /// Checks that the caller may deploy some service to a group.
 pub(super) async fn check_group(
     node: &NodeHandle,
-    caller: Caller,
+    client: RemoteClient,
     group: &GroupName,
-) -> Result<(), Problem> {
-    let rights = authorize(node, caller).await?.rights;
-    let may = rights.deployments.contains(group) || rights.groups.contains(group);
-    may.then_some(()).ok_or_else(|| {
-        Problem::refused(format!("the key may sign {rights}, and may not deploy to {group}"))
+) -> Result<(), ApiError> {
+    let rights = authorize(node, client).await?.rights;
+    let is_allowed = rights.deployments.contains(group) || rights.groups.contains(group);
+    is_allowed.then_some(()).ok_or_else(|| {
+        ApiError::refused(format!("the key may sign {rights}, and may not deploy to {group}"))
     })
 }
 
 /// Checks that the caller may release a service.
 async fn check_service(
     node: &NodeHandle,
-    caller: Caller,
+    client: RemoteClient,
     service: &ServiceName,
-) -> Result<(), Problem> {
-    let rights = authorize(node, caller).await?.rights;
+) -> Result<(), ApiError> {
+    let rights = authorize(node, client).await?.rights;
     rights.services.contains(service).then_some(()).ok_or_else(|| {
-        Problem::refused(format!("the key may sign {rights}, and no releases of {service}"))
+        ApiError::refused(format!("the key may sign {rights}, and no releases of {service}"))
     })
 }
 
 /// Returns the proof that this server belongs to the mesh. The other end checks it before it sends anything else.
-async fn member(State(node): Node, Extension(caller): From) -> Reply<NodeCertificate> {
-    authorize(&node, caller).await?;
-    look(&node, |this, _| this.config().certificate.clone()).await
+async fn membership_proof(
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+) -> Reply<NodeCertificate> {
+    authorize(&node, client).await?;
+    inspect(&node, |node_state, _| node_state.config().certificate.clone()).await
 }
 
 /// Says which chunks of a release are missing. The body is a release file without chunks.
 async fn offer(
-    State(node): Node,
-    Extension(caller): From,
-    Extension(uploads): Extension<Uploads>,
-    Extension(limits): Extension<Limits>,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Extension(uploads): Extension<UploadDir>,
+    Extension(limits): Extension<KeyLimits>,
     body: HttpBody,
-) -> Reply<Offered> {
-    authorize(&node, caller).await?;
-    let turn = limits.uploads.take(caller.key).await?;
-    let received = uploads.receive(turn, body, OFFER_BYTES_MAX).await?;
-    let opened = ReleaseFile::open(received.path()).map_err(Problem::refused);
-    let file = opened.map_err(|problem| received.without_path(problem))?;
-    let header = file.signed.header().map_err(Problem::refused)?;
-    check_service(&node, caller, &header.service).await?;
-    if let Some(known) = look(&node, move |this, _| known(this.cluster(), &header)).await?.0 {
+) -> Reply<OfferResponse> {
+    authorize(&node, client).await?;
+    let guard = limits.uploads.acquire(client.key).await?;
+    let received = uploads.receive(guard, body, OFFER_BYTES_MAX).await?;
+    let opened = ReleaseFile::open(received.path()).map_err(ApiError::refused);
+    let file = opened.map_err(|problem| received.strip_path(problem))?;
+    let header = file.signed.header().map_err(ApiError::refused)?;
+    check_service(&node, client, &header.service).await?;
+    if let Some(known) =
+        inspect(&node, move |node_state, _| find_equivalent_release(node_state.cluster(), &header))
+            .await?
+            .0
+    {
         return Ok(Json(known));
     }
     let store = node.store();
     let missing = tokio::task::spawn_blocking(move || store.missing_chunks(file)).await;
-    let missing = missing.map_err(Problem::busy)?.map_err(Problem::refused);
-    missing.map(|it| Json(Offered::Missing(it))).map_err(|problem| received.without_path(problem))
+    let missing = missing.map_err(ApiError::busy)?.map_err(ApiError::refused);
+    missing
+        .map(|it| Json(OfferResponse::Missing(it)))
+        .map_err(|problem| received.strip_path(problem))
 }
 
 /// Returns the registered release of the same version, if it has the same contents or is of the same commit. A build seldom gives
 /// the same bytes twice, and a CI system repeats a job to go back to its commit.
-fn known(cluster: &ClusterState, new: &Header) -> Option<Offered> {
+fn find_equivalent_release(cluster: &ClusterState, new: &Header) -> Option<OfferResponse> {
     let release = cluster.find_release(&new.service, &new.version)?;
     let old = &cluster.releases().get(&release)?.header;
     let commit = |header: &Header| {
@@ -177,109 +194,115 @@ fn known(cluster: &ClusterState, new: &Header) -> Option<Offered> {
     };
     let is_identical = old.manifest == new.manifest;
     let is_same = is_identical || (commit(old).is_some() && commit(old) == commit(new));
-    is_same.then_some(Offered::Known { release, is_identical })
+    is_same.then_some(OfferResponse::Known { release, is_identical })
 }
 
 /// Takes a release file that contains at least the missing chunks.
 async fn upload(
-    State(node): Node,
-    Extension(caller): From,
-    Extension(uploads): Extension<Uploads>,
-    Extension(limits): Extension<Limits>,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Extension(uploads): Extension<UploadDir>,
+    Extension(limits): Extension<KeyLimits>,
     body: HttpBody,
-) -> Reply<SeededView> {
-    authorize(&node, caller).await?;
-    let turn = limits.uploads.take(caller.key).await?;
-    let free = node.store().free_bytes().map_err(Problem::refused)?;
-    let received = uploads.receive(turn, body, free / UPLOAD_SHARE).await?;
+) -> Reply<SeedResult> {
+    authorize(&node, client).await?;
+    let guard = limits.uploads.acquire(client.key).await?;
+    let free = node.store().free_bytes().map_err(ApiError::refused)?;
+    let received = uploads.receive(guard, body, free / UPLOAD_SPACE_DIVISOR).await?;
     // In a task of its own, so that the turn lasts until the end even if the other end hangs up.
-    tokio::spawn(import(node, caller, received)).await.map_err(Problem::busy)?
+    tokio::spawn(import(node, client, received)).await.map_err(ApiError::busy)?
 }
 
-async fn import(node: NodeHandle, caller: Caller, received: Received) -> Reply<SeededView> {
+async fn import(
+    node: NodeHandle,
+    client: RemoteClient,
+    received: UploadedFile,
+) -> Reply<SeedResult> {
     // The key may have been revoked meanwhile.
-    authorize(&node, caller).await?;
-    let opened = ReleaseFile::open(received.path()).map_err(Problem::refused);
-    let file = opened.map_err(|problem| received.without_path(problem))?;
-    let header = file.signed.header().map_err(Problem::refused)?;
-    check_service(&node, caller, &header.service).await?;
+    authorize(&node, client).await?;
+    let opened = ReleaseFile::open(received.path()).map_err(ApiError::refused);
+    let file = opened.map_err(|problem| received.strip_path(problem))?;
+    let header = file.signed.header().map_err(ApiError::refused)?;
+    check_service(&node, client, &header.service).await?;
     let source = received.path().to_owned();
-    let seed = Seed { source, service: None, version: None, origin: None, build: None, job: None };
+    let seed =
+        SeedSpec { source, service: None, version: None, origin: None, build: None, job: None };
     let seeded = releases::seed_and_register(&node, seed).await;
-    seeded.map_err(|problem| received.without_path(problem))
+    seeded.map_err(|problem| received.strip_path(problem))
 }
 
 async fn plan(
-    State(node): Node,
-    Extension(caller): From,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
     Body(body): Body<RemotePlanRequest>,
-) -> Reply<Plan> {
+) -> Reply<RolloutPlan> {
     let RemotePlanRequest { group, release } = body;
-    check_group(&node, caller, &group).await?;
-    let planned = release.map_or(Planned::Nothing, Planned::NewOrEarlier);
-    plan_of(&node, group, planned, None, false).await.map(Json)
+    check_group(&node, client, &group).await?;
+    let planned = release.map_or(PlannedRelease::Nothing, PlannedRelease::NewOrEarlier);
+    build_plan(&node, group, planned, None, false).await.map(Json)
 }
 
 /// Returns a number by which a draft differs from all others.
-pub(super) fn draft_number() -> Result<u64, Problem> {
-    let random = keys::random().map_err(Problem::busy)?;
+pub(super) fn random_nonce() -> Result<u64, ApiError> {
+    let random = keys::random_seed().map_err(ApiError::busy)?;
     Ok(random.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
 /// Drafts the order to deploy a release, for the other end to sign.
 async fn draft(
-    State(node): Node,
-    Extension(caller): From,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
     Body(body): Body<DraftRequest>,
-) -> Reply<Draft> {
+) -> Reply<CommandDraft> {
     let DraftRequest { group, release: release_name, no_error_guard, person } = body;
-    check_group(&node, caller, &group).await?;
-    let random = draft_number()?;
-    let drafted = look(&node, move |this, _| {
-        let found = view::find_release(this, &group, &release_name);
+    check_group(&node, client, &group).await?;
+    let random = random_nonce()?;
+    let drafted = inspect(&node, move |node_state, _| {
+        let found = view::find_release(node_state, &group, &release_name);
         let found = found.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let release = this.cluster().releases().get(&found).map(|release| release.signed.clone());
+        let release =
+            node_state.cluster().releases().get(&found).map(|release| release.signed.clone());
         let release = release.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let drafted = this.draft_deployment(random, group, found, no_error_guard, person);
+        let drafted = node_state.draft_deployment(random, group, found, no_error_guard, person);
         let statement = drafted.map_err(|error| error.to_string())?;
-        Ok::<_, String>(Draft { statement, release })
+        Ok::<_, String>(CommandDraft { statement, release })
     });
-    drafted.await?.0.map(Json).map_err(Problem::refused)
+    drafted.await?.0.map(Json).map_err(ApiError::refused)
 }
 
 /// Gives an order that the other end has signed. The mesh checks the rights of the key.
-async fn order(
-    State(node): Node,
-    Extension(caller): From,
-    Extension(limits): Extension<Limits>,
+async fn submit_signed(
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
+    Extension(limits): Extension<KeyLimits>,
     Body(order): Body<ExternallySignedCommand>,
 ) -> Reply<Accepted> {
-    authorize(&node, caller).await?;
-    let turn = limits.orders.take(caller.key).await?;
+    authorize(&node, client).await?;
+    let guard = limits.commands.acquire(client.key).await?;
     // As with uploads, it does not help to hang up.
-    let given = tokio::spawn(async move {
-        let accepted = operate(&node, Operation::External(order)).await;
-        turn.end_after(ORDER_EVERY);
+    let submitted = tokio::spawn(async move {
+        let accepted = submit(&node, Operation::External(order)).await;
+        guard.release_after(COMMAND_INTERVAL);
         accepted
     });
-    given.await.map_err(Problem::busy)?
+    submitted.await.map_err(ApiError::busy)?
 }
 
 async fn rollout(
-    State(node): Node,
-    Extension(caller): From,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
     Path(group): Path<String>,
-    which: Query<Which>,
+    selector: Query<RolloutQuery>,
 ) -> Reply<RolloutView> {
-    check_group(&node, caller, &parsed(&group)?).await?;
-    rollouts::rollout(State(node), Path(group), which).await
+    check_group(&node, client, &parse_param(&group)?).await?;
+    rollouts::rollout(State(node), Path(group), selector).await
 }
 
 async fn sites(
-    State(node): Node,
-    Extension(caller): From,
+    State(node): NodeExtractor,
+    Extension(client): ClientExtractor,
     Path(group): Path<String>,
 ) -> Reply<Vec<SiteView>> {
-    check_group(&node, caller, &parsed(&group)?).await?;
+    check_group(&node, client, &parse_param(&group)?).await?;
     rollouts::sites(State(node), Path(group)).await
 }

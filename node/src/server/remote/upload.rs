@@ -12,36 +12,36 @@ use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::turns::Turn;
-use baton_api::problem::Problem;
-use baton_files::access::Access;
+use super::key_locks::KeyLockGuard;
+use baton_api::error::ApiError;
+use baton_files::access::FileAccess;
 
 /// Time in which an upload must bring at least [`PROGRESS_BYTES`].
-const PROGRESS_WITHIN: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See [`PROGRESS_WITHIN`]: far less than the slowest useful connection brings.
+/// See [`PROGRESS_TIMEOUT`]: far less than the slowest useful connection brings.
 const PROGRESS_BYTES: u64 = 64 * 1024;
 
 /// Directory for files that are being received.
 #[derive(Clone, Debug)]
-pub(super) struct Uploads {
+pub(super) struct UploadDir {
     directory: PathBuf,
-    last: Arc<AtomicU64>,
+    next_number: Arc<AtomicU64>,
 }
 
 /// Received file. It is deleted when this is dropped.
 #[derive(Debug)]
-pub(super) struct Received {
+pub(super) struct UploadedFile {
     path: PathBuf,
-    _turn: Turn,
+    _guard: KeyLockGuard,
 }
 
-impl Uploads {
+impl UploadDir {
     /// Deletes the uploads that an earlier daemon has left, or creates the directory.
-    pub(super) fn in_directory(directory: PathBuf) -> io::Result<Self> {
+    pub(super) fn open(directory: PathBuf) -> io::Result<Self> {
         // An admin may have linked or mounted a larger disk here, which has other files, too.
         if !directory.is_dir() {
-            Access::Private.new_directory(&directory)?;
+            FileAccess::Private.create_new_directory(&directory)?;
         }
         for entry in directory.read_dir()? {
             let path = entry?.path();
@@ -50,37 +50,39 @@ impl Uploads {
                 std::fs::remove_file(path)?;
             }
         }
-        Ok(Self { directory, last: Arc::default() })
+        Ok(Self { directory, next_number: Arc::default() })
     }
 
     /// Writes the body of a request to a file of at most so many bytes.
     pub(super) async fn receive(
         &self,
-        turn: Turn,
+        guard: KeyLockGuard,
         body: Body,
         bytes_max: u64,
-    ) -> Result<Received, Problem> {
-        let number = self.last.fetch_add(1, Ordering::Relaxed);
+    ) -> Result<UploadedFile, ApiError> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{number}.release"));
-        let received = Received { path, _turn: turn };
-        let failed = |error: io::Error| Problem::refused(format!("the upload failed: {error}"));
-        let mut file = Access::Private.file(&received.path).map(File::from_std).map_err(failed)?;
+        let received = UploadedFile { path, _guard: guard };
+        let failed = |error: io::Error| ApiError::refused(format!("the upload failed: {error}"));
+        let mut file =
+            FileAccess::Private.create_file(&received.path).map(File::from_std).map_err(failed)?;
         let mut parts = body.into_data_stream();
-        let (mut bytes, mut wanted) = (0, PROGRESS_BYTES);
-        let mut until = Instant::now() + PROGRESS_WITHIN;
-        while let Some(part) = timeout_at(until, parts.next())
+        let (mut bytes, mut next_milestone) = (0, PROGRESS_BYTES);
+        let mut deadline = Instant::now() + PROGRESS_TIMEOUT;
+        while let Some(part) = timeout_at(deadline, parts.next())
             .await
-            .map_err(|_| Problem::refused("the upload is too slow, or has stopped"))?
+            .map_err(|_| ApiError::refused("the upload is too slow, or has stopped"))?
         {
             let part = part.map_err(|error| failed(io::Error::other(error)))?;
             bytes += part.len() as u64;
             if bytes > bytes_max {
-                return Err(Problem::refused(format!(
+                return Err(ApiError::refused(format!(
                     "the upload has more than {bytes_max} bytes, which is all that this server takes at once: free some space there"
                 )));
             }
-            if bytes >= wanted {
-                (until, wanted) = (Instant::now() + PROGRESS_WITHIN, bytes + PROGRESS_BYTES);
+            if bytes >= next_milestone {
+                (deadline, next_milestone) =
+                    (Instant::now() + PROGRESS_TIMEOUT, bytes + PROGRESS_BYTES);
             }
             file.write_all(&part).await.map_err(failed)?;
         }
@@ -89,20 +91,20 @@ impl Uploads {
     }
 }
 
-impl Received {
+impl UploadedFile {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns an error about the file without its path, which means nothing at the other end.
-    pub(super) fn without_path(&self, mut problem: Problem) -> Problem {
+    pub(super) fn strip_path(&self, mut error: ApiError) -> ApiError {
         let path = format!("{}: ", self.path.display());
-        problem.error = problem.error.replace(&path, "the release: ");
-        problem
+        error.error = error.error.replace(&path, "the release: ");
+        error
     }
 }
 
-impl Drop for Received {
+impl Drop for UploadedFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.path);
     }

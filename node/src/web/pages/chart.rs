@@ -3,7 +3,7 @@
 use baton_rollout::agent::request_counts::RequestCount;
 use maud::{Markup, html};
 
-use baton_api::view::{VersionTraffic, span};
+use baton_api::view::{VersionTraffic, format_duration};
 
 /// Edges of the area between the axes, in the units of the picture. The labels are outside of it.
 const LEFT: f64 = 56.0;
@@ -15,7 +15,7 @@ const BOTTOM: f64 = 104.0;
 const HEIGHT_MIN: f64 = 2.0;
 
 /// Steps by which the time axis grows, so that the picture does not move with each update.
-const STEPS_AT_ONCE: usize = 10;
+const AXIS_INCREMENT_STEPS: usize = 10;
 
 /// Time axis, which the charts of all versions share.
 #[derive(Clone, Copy)]
@@ -26,9 +26,10 @@ pub(super) struct TimeAxis {
 
 impl TimeAxis {
     /// Returns the axis that has room for all versions; `None` if there is no request to draw.
-    pub(super) fn of(versions: &[VersionTraffic], step_seconds: u64) -> Option<Self> {
-        let drawn = versions.iter().filter(|it| it.steps.iter().any(|step| step.total() > 0));
-        let steps = drawn.map(|it| it.steps.len()).max()?.next_multiple_of(STEPS_AT_ONCE);
+    pub(super) fn for_versions(versions: &[VersionTraffic], step_seconds: u64) -> Option<Self> {
+        let drawn =
+            versions.iter().filter(|traffic| traffic.steps.iter().any(|step| step.total() > 0));
+        let steps = drawn.map(|it| it.steps.len()).max()?.next_multiple_of(AXIS_INCREMENT_STEPS);
         Some(Self { steps, step_seconds })
     }
 
@@ -37,7 +38,7 @@ impl TimeAxis {
         match (seconds / 60, seconds % 60) {
             (minutes @ 1..100, 0) => format!("{minutes} min"),
             (minutes @ 1..100, rest) => format!("{minutes} min {rest} s"),
-            _ => span(seconds),
+            _ => format_duration(seconds),
         }
     }
 }
@@ -46,9 +47,9 @@ impl TimeAxis {
 ///
 /// Each version has a scale of its own. On a common one, the failures of a canary would be too flat to see.
 pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
-    let most = traffic.steps.iter().map(|it| it.total()).max().unwrap_or(0).max(1);
+    let peak = traffic.steps.iter().map(|it| it.total()).max().unwrap_or(0).max(1);
     let area =
-        |count: fn(&RequestCount) -> u64| outline(traffic.steps.iter().map(count), most, axis);
+        |count: fn(&RequestCount) -> u64| outline(traffic.steps.iter().map(count), peak, axis);
     let (all, failed) = (area(|it| it.total()), area(|it| it.failed));
     let middle = LEFT + (RIGHT - LEFT) / 2.0;
     let axes =
@@ -61,7 +62,7 @@ pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
             path.failed d=(failed) {}
             path.axes d=(axes) {}
             text x=(LEFT) y="13" { "requests per " (axis.label(1)) }
-            text x=(LEFT - 7.0) y=(TOP + 4.0) text-anchor="end" { (most) }
+            text x=(LEFT - 7.0) y=(TOP + 4.0) text-anchor="end" { (peak) }
             text x=(LEFT - 7.0) y=(BOTTOM + 4.0) text-anchor="end" { "0" }
             @for (x, anchor, step) in ticks {
                 text x=(x) y="121" text-anchor=(anchor) { (axis.label(step)) }
@@ -71,13 +72,13 @@ pub(super) fn chart(traffic: &VersionTraffic, axis: TimeAxis) -> Markup {
     }
 }
 
-/// Returns the path around the area under these counts. A count of `most` reaches the top.
-fn outline(counts: impl Iterator<Item = u64>, most: u64, axis: TimeAxis) -> String {
+/// Returns the path around the area under these counts. A count of `peak` reaches the top.
+fn outline(counts: impl Iterator<Item = u64>, peak: u64, axis: TimeAxis) -> String {
     let mut path = format!("M{LEFT} {BOTTOM}");
     for (step, count) in counts.enumerate() {
         let height = match count {
             0 => 0.0,
-            _ => ((BOTTOM - TOP) * count as f64 / most as f64).max(HEIGHT_MIN),
+            _ => ((BOTTOM - TOP) * count as f64 / peak as f64).max(HEIGHT_MIN),
         };
         let right = LEFT + (RIGHT - LEFT) * (step + 1) as f64 / axis.steps as f64;
         path += &format!("V{:.1}H{right:.1}", BOTTOM - height);

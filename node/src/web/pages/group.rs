@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::parts::{commit, group_link};
+use super::components::{commit, group_link};
 use super::rollout::rollout;
 use super::{Section, tables, traffic};
 use baton_api::view::{GroupView, Overview, ServerView, ServiceState, ServiceView};
 
 /// Number of servers up to which each has a tile with its name. In a larger group, each is a small square.
-const NAMED_MAX: usize = 30;
+const TILES_MAX: usize = 30;
 
 type Member<'a> = (&'a ServerView, &'a ServiceView);
 
@@ -41,7 +41,7 @@ pub(super) fn page(overview: &Overview, group: &GroupView, problems: Section) ->
 }
 
 /// Returns the servers that are in no group.
-pub(super) fn others(overview: &Overview) -> Markup {
+pub(super) fn ungrouped_servers(overview: &Overview) -> Markup {
     let silent = overview.status.silent.as_deref();
     let others: Vec<_> = overview.servers.iter().filter(|it| it.services.is_empty()).collect();
     html! {
@@ -49,14 +49,14 @@ pub(super) fn others(overview: &Overview) -> Markup {
             section.card {
                 h2 { "Servers without a service" }
                 ul.tiles {
-                    @for server in others.iter().take(NAMED_MAX) {
+                    @for server in others.iter().take(TILES_MAX) {
                         @let is_silent = silent.is_some_and(|all| all.contains(&server.name));
                         li.(if is_silent { "silent" } else { "idle" }) {
-                            strong { (server.name) } span { (overview.duty(server)) @if is_silent { ", silent" } }
+                            strong { (server.name) } span { (overview.describe_role(server)) @if is_silent { ", silent" } }
                         }
                     }
                 }
-                @if others.len() > NAMED_MAX { p { a href="/servers" { "All " (others.len()) " of them" } } }
+                @if others.len() > TILES_MAX { p { a href="/servers" { "All " (others.len()) " of them" } } }
             }
         }
         @if overview.status.groups.is_empty() {
@@ -83,10 +83,10 @@ fn body(overview: &Overview, group: &GroupView) -> Markup {
     for member in overview.members(&group.name) {
         zones.entry(member.0.zone.as_deref()).or_default().push(member);
     }
-    let is_large = group.members > NAMED_MAX;
+    let is_large = group.members > TILES_MAX;
     html! {
         @if let Some(view) = &group.last_rollout { (rollout(view)) }
-        (traffic::present(group))
+        (traffic::current(group))
         .zones {
             @for (zone, members) in &zones {
                 div {
@@ -104,9 +104,9 @@ fn tiles(group: &GroupView, members: &[Member<'_>]) -> Markup {
     html! {
         ul.tiles {
             @for (server, service) in members {
-                li.(tone(group, service)) title=[&service.detail] {
+                li.(css_class(group, service)) title=[&service.detail] {
                     strong { (server.name) }
-                    span { (words(service)) }
+                    span { (state_label(service)) }
                     @if let Some(percent) = service.fetched_percent {
                         progress max="100" value=(percent) aria-label="Release fetched" {}
                     }
@@ -120,14 +120,16 @@ fn tiles(group: &GroupView, members: &[Member<'_>]) -> Markup {
 fn squares(group: &GroupView, members: &[Member<'_>]) -> Markup {
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for (_, service) in members {
-        *counts.entry((service.state, words(service), tone(group, service))).or_default() += 1;
+        *counts
+            .entry((service.state, state_label(service), css_class(group, service)))
+            .or_default() += 1;
     }
     let fetching = members.iter().filter(|(_, service)| service.fetched_percent.is_some()).count();
     html! {
         .squares aria-hidden="true" {
             @for (server, service) in members {
-                i.(tone(group, service)) data-fifths=[service.fetched_percent.map(|it| it / 20)]
-                    title={ (server.name) ": " (words(service)) } {}
+                i.(css_class(group, service)) data-fifths=[service.fetched_percent.map(|it| it / 20)]
+                    title={ (server.name) ": " (state_label(service)) } {}
             }
         }
         ul.legend {
@@ -137,7 +139,7 @@ fn squares(group: &GroupView, members: &[Member<'_>]) -> Markup {
     }
 }
 
-fn words(service: &ServiceView) -> String {
+fn state_label(service: &ServiceView) -> String {
     match (service.state, &service.version) {
         (ServiceState::Serving, Some(version)) => format!("serving {version}"),
         (state, _) => state.to_string(),
@@ -145,9 +147,9 @@ fn words(service: &ServiceView) -> String {
 }
 
 /// Returns the class that gives a service its color and sign.
-pub(super) fn tone(group: &GroupView, service: &ServiceView) -> &'static str {
+pub(super) fn css_class(group: &GroupView, service: &ServiceView) -> &'static str {
     match service.state {
-        ServiceState::Serving if group.is_ahead(service) => "new",
+        ServiceState::Serving if group.runs_other_version(service) => "new",
         ServiceState::Serving => "good",
         ServiceState::Updating | ServiceState::Starting => "busy",
         ServiceState::Maintenance => "work",

@@ -1,9 +1,9 @@
 //! Pages, each a list of sections in the same frame.
 
 mod chart;
+mod components;
 mod group;
 mod notices;
-mod parts;
 mod rollout;
 mod tables;
 #[cfg(test)]
@@ -50,7 +50,7 @@ impl Section {
 }
 
 impl Page {
-    pub(super) fn at(path: &str) -> Self {
+    pub(super) fn from_path(path: &str) -> Self {
         let listed = MENU.into_iter().find(|(_, it, _)| *it == path).map(|(page, ..)| page);
         let group = || path.strip_prefix("/groups/").map(|name| Self::Group(name.to_owned()));
         listed.or_else(group).unwrap_or(Self::Missing)
@@ -73,7 +73,7 @@ impl Page {
                 .map_or("No such page", |(.., name)| name),
         };
         let mesh = overview.status.mesh.as_deref().unwrap_or("baton");
-        format!("{} · {name} · {mesh}", overview.status.verdict())
+        format!("{} · {name} · {mesh}", overview.status.headline())
     }
 
     pub(super) fn sections(&self, overview: &Overview) -> Vec<Section> {
@@ -133,7 +133,7 @@ impl Page {
                             }
                         }
                     }
-                    (confirmation())
+                    (confirmation_dialog())
                 }
             }
         }
@@ -163,23 +163,23 @@ impl Page {
 
 fn front_page(overview: &Overview) -> Vec<Section> {
     let status = &overview.status;
-    let mut sections = vec![Section::new("verdict", notices::verdict(status))];
+    let mut sections = vec![Section::new("verdict", notices::health_banner(status))];
     sections.push(Section::new("spreading", rollout::spreading(status)));
     let mut groups: Vec<_> = status.groups.iter().collect();
     groups.sort_by_key(|group| group.last_rollout.as_ref().is_none_or(|it| it.over));
     sections.extend(
         groups
             .into_iter()
-            .map(|it| Section::new(format!("group-{}", it.name), group::card(overview, it))),
+            .map(|view| Section::new(format!("group-{}", view.name), group::card(overview, view))),
     );
-    sections.push(Section::new("others", group::others(overview)));
-    sections.push(Section::new("notices", notices::others(status)));
+    sections.push(Section::new("others", group::ungrouped_servers(overview)));
+    sections.push(Section::new("notices", notices::other_notices(status)));
     sections
 }
 
-fn confirmation() -> Markup {
+fn confirmation_dialog() -> Markup {
     html! {
-        dialog #confirmation aria-labelledby="question" aria-describedby="effect" {
+        dialog #confirmation_dialog aria-labelledby="question" aria-describedby="effect" {
             h2 #question { "Confirm" }
             p #effect {}
             p #refusal role="alert" {}

@@ -2,22 +2,22 @@
 
 use maud::{Markup, html};
 
-use super::parts::with_commands;
-use baton_api::view::{Level, Status};
+use super::components::highlight_commands;
+use baton_api::view::{MeshStatus, MessageLevel};
 
 fn list<'a>(texts: impl Iterator<Item = &'a str>) -> Markup {
-    html! { ul.notices { @for text in texts { li { (with_commands(text)) } } } }
+    html! { ul.notices { @for text in texts { li { (highlight_commands(text)) } } } }
 }
 
-fn has(status: &Status, level: Level) -> bool {
-    status.notices_of(level).next().is_some()
+fn has_notices(status: &MeshStatus, level: MessageLevel) -> bool {
+    status.messages_at(level).next().is_some()
 }
 
 /// Returns the class that fits the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
-fn tone(status: &Status) -> &'static str {
+fn css_class(status: &MeshStatus) -> &'static str {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
     let tones = [
-        (has(status, Level::Problem), "down"),
+        (has_notices(status, MessageLevel::Problem), "down"),
         (rollouts().any(|it| it.goes_back), "back"),
         (rollouts().any(|it| it.awaits_approval), "due"),
         (status.caveats().next().is_some(), "partly"),
@@ -26,36 +26,36 @@ fn tone(status: &Status) -> &'static str {
 }
 
 /// Returns the head of the overview.
-pub(super) fn verdict(status: &Status) -> Markup {
-    let has_problem = has(status, Level::Problem);
+pub(super) fn health_banner(status: &MeshStatus) -> Markup {
+    let has_problem = has_notices(status, MessageLevel::Problem);
     html! {
-        section.verdict.(tone(status)) {
-            h1 { (status.verdict()) }
-            @if has_problem { (list(status.notices_of(Level::Problem))) }
+        section.verdict.(css_class(status)) {
+            h1 { (status.headline()) }
+            @if has_problem { (list(status.messages_at(MessageLevel::Problem))) }
             p.quiet {
                 (status.members) @if status.members == 1 { " server" } @else { " servers" }
                 @if let Some(leader) = &status.leader { " · leader " (leader) }
-                " · voters " (status.voters.join(", ")) " (" (with_commands(&status.to_spare())) ")"
+                " · voters " (status.voters.join(", ")) " (" (highlight_commands(&status.describe_fault_tolerance())) ")"
             }
         }
     }
 }
 
 /// Returns the problems, for the other pages.
-pub(super) fn problems(status: &Status) -> Markup {
+pub(super) fn problems(status: &MeshStatus) -> Markup {
     html! {
-        @if has(status, Level::Problem) {
-            section.verdict.down { h2 { (status.verdict()) } (list(status.notices_of(Level::Problem))) }
+        @if has_notices(status, MessageLevel::Problem) {
+            section.verdict.down { h2 { (status.headline()) } (list(status.messages_at(MessageLevel::Problem))) }
         }
     }
 }
 
 /// Returns the other notices. They come and go, so they stand last, where they move no button.
-pub(super) fn others(status: &Status) -> Markup {
+pub(super) fn other_notices(status: &MeshStatus) -> Markup {
     html! {
-        @for (level, heading) in Level::HEADINGS {
-            @if level != Level::Problem && has(status, level) {
-                section.plain { h2 { (heading) } (list(status.notices_of(level))) }
+        @for (level, heading) in MessageLevel::HEADINGS {
+            @if level != MessageLevel::Problem && has_notices(status, level) {
+                section.plain { h2 { (heading) } (list(status.messages_at(level))) }
             }
         }
     }

@@ -4,22 +4,25 @@ use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::observations::GuardResult;
 use maud::{Markup, html};
 
-use super::parts::{approval_badge, badge, time, with_commands};
-use baton_api::view::{Action, GateState, RolloutState, RolloutView, Spread, Status, named, span};
+use super::components::{approval_badge, badge, highlight_commands, time};
+use baton_api::view::{
+    DistributionProgress, GateState, MeshStatus, RolloutAction, RolloutState, RolloutView,
+    format_duration, list_names,
+};
 
 /// Returns the releases that servers are fetching.
-pub(super) fn spreading(status: &Status) -> Markup {
+pub(super) fn spreading(status: &MeshStatus) -> Markup {
     html! {
         @for release in &status.spreading {
             section.card {
                 h2 { (release.service) " " (release.version) " is spreading" }
-                (copies(release.spread))
+                (spread_bar(release.spread))
             }
         }
     }
 }
 
-fn copies(spread: Spread) -> Markup {
+fn spread_bar(spread: DistributionProgress) -> Markup {
     html! { label.bar { (spread) progress max="100" value=(spread.percent) {} } }
 }
 
@@ -28,29 +31,29 @@ pub(super) fn rollout(view: &RolloutView) -> Markup {
     html! {
         .rollout.back[view.goes_back].due[view.awaits_approval] {
             .line {
-                h3 { (view.title()) " " (state(view)) }
+                h3 { (view.title()) " " (state_badge(view)) }
                 p.quiet {
                     @if !view.person.is_empty() { "by " (view.person) ", " }
                     (time(view.ended_at.unwrap_or(view.created_at)))
                 }
                 (buttons(view))
             }
-            @if let Some(reason) = &view.reason { p.reason { (with_commands(reason)) } }
+            @if let Some(reason) = &view.reason { p.reason { (highlight_commands(reason)) } }
             @if !view.over {
-                label.bar { (view.arrivals()) progress max=(view.total.max(1)) value=(view.arrived) {} }
+                label.bar { (view.describe_arrivals()) progress max=(view.total.max(1)) value=(view.arrived) {} }
                 (stages(view))
-                (facts(view))
+                (details(view))
                 (checks(view))
             }
             (error_guard(view))
             @if !view.left_behind.is_empty() {
-                p { "No answer from " (named(&view.left_behind)) ": each follows when it is back." }
+                p { "No answer from " (list_names(&view.left_behind)) ": each follows when it is back." }
             }
         }
     }
 }
 
-fn state(view: &RolloutView) -> Markup {
+fn state_badge(view: &RolloutView) -> Markup {
     match view.phase {
         RolloutState::Paused if view.awaits_approval => approval_badge(),
         RolloutState::Forward if view.goes_back => {
@@ -63,14 +66,14 @@ fn state(view: &RolloutView) -> Markup {
 /// Returns the orders. One that approves comes first, and stands out.
 fn buttons(view: &RolloutView) -> Markup {
     let approves =
-        |action: &Action| view.awaits_approval && action.order == RolloutOperation::Promote;
-    let mut actions: Vec<&Action> = view.actions.iter().collect();
+        |action: &RolloutAction| view.awaits_approval && action.order == RolloutOperation::Promote;
+    let mut actions: Vec<&RolloutAction> = view.actions.iter().collect();
     actions.sort_by_key(|action| !approves(action));
     html! {
         p.buttons.operator {
             @for action in actions {
                 @let order = serde_json::json!(action.order).as_str().unwrap_or_default().to_owned();
-                @let (label, question) = words(view, action);
+                @let (label, question) = button_text(view, action);
                 button id={ (order) "-" (view.group) } class=[approves(action).then_some("primary")]
                     type="button" data-order=(order)
                     data-group=(view.group) data-state=(action.state) data-effect=(action.effect)
@@ -82,7 +85,7 @@ fn buttons(view: &RolloutView) -> Markup {
 }
 
 /// Returns the label of a button, and the question that it asks. A promotion is named by what it does at this moment.
-fn words(view: &RolloutView, action: &Action) -> (&'static str, String) {
+fn button_text(view: &RolloutView, action: &RolloutAction) -> (&'static str, String) {
     let (label, joint) = match action.order {
         RolloutOperation::Promote if view.awaits_approval => ("Approve", "the"),
         RolloutOperation::Promote if view.arrived == view.total => ("End the watch", "of the"),
@@ -105,7 +108,7 @@ fn error_guard(view: &RolloutView) -> Markup {
         p {
             "Error guard: "
             @if let Some((tone, label)) = judgment { span.badge.(tone) { (label) } " " }
-            (with_commands(view.suspicion.as_ref().unwrap_or(&guard.text)))
+            (highlight_commands(view.suspicion.as_ref().unwrap_or(&guard.text)))
         }
         @for remark in &guard.remarks { p { (remark) } }
     }
@@ -125,13 +128,13 @@ fn stages(view: &RolloutView) -> Markup {
     }
 }
 
-fn facts(view: &RolloutView) -> Markup {
+fn details(view: &RolloutView) -> Markup {
     let permits = format!("{} of {}", view.permits, view.limit.unwrap_or_default());
     let facts = [
         ("Permits held", Some(permits)),
-        ("Step", view.switch.and(view.stage_in_words())),
+        ("Step", view.switch.and(view.describe_stage())),
         ("Waits for", view.waits_for()),
-        ("Time left", view.seconds_left.map(|left| format!("about {}", span(left)))),
+        ("Time left", view.seconds_left.map(|left| format!("about {}", format_duration(left)))),
     ];
     html! {
         dl.facts {

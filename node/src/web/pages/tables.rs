@@ -2,9 +2,11 @@
 
 use maud::{Markup, html};
 
-use super::group::tone;
-use super::parts::{approval_badge, badge, commit, group_link, table, time, with_commands};
-use baton_api::view::{Overview, PastRollout, ServerView, ServiceView, span};
+use super::components::{
+    approval_badge, badge, commit, group_link, highlight_commands, table, time,
+};
+use super::group::css_class;
+use baton_api::view::{Overview, PastRolloutView, ServerView, ServiceView, format_duration};
 
 /// Lists the services of all servers, or those of one group.
 pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
@@ -12,14 +14,15 @@ pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
         html! {
             th scope="row" { (server.name) }
             td { (server.zone.as_deref().unwrap_or("–")) }
-            td { (overview.duty(server)) }
+            td { (overview.describe_role(server)) }
         }
     };
-    let is_silent =
-        |it: &ServerView| overview.status.silent.iter().flatten().any(|name| *name == it.name);
+    let is_silent = |server: &ServerView| {
+        overview.status.silent.iter().flatten().any(|name| *name == server.name)
+    };
     let rows = html! {
         @for server in &overview.servers {
-            @for service in server.services.iter().filter(|it| only.is_none_or(|group| group == it.group)) {
+            @for service in server.services.iter().filter(|service| only.is_none_or(|group| group == service.group)) {
                 tr { (start(server)) (service_cells(overview, service)) }
             }
             @if server.services.is_empty() && only.is_none() {
@@ -36,8 +39,8 @@ fn service_cells(overview: &Overview, service: &ServiceView) -> Markup {
         td { (group_link(&service.group)) }
         td { (service.version.as_deref().unwrap_or("–")) }
         td.wide {
-            span.badge.(group.map_or("idle", |group| tone(group, service))) { (service.state) }
-            @if let Some(detail) = &service.detail { " " (with_commands(detail)) }
+            span.badge.(group.map_or("idle", |group| css_class(group, service))) { (service.state) }
+            @if let Some(detail) = &service.detail { " " (highlight_commands(detail)) }
             @if let Some(percent) = service.fetched_percent { " has " (percent) " % of a new release" }
         }
     }
@@ -45,23 +48,24 @@ fn service_cells(overview: &Overview, service: &ServiceView) -> Markup {
 
 /// Lists the rollouts of all groups, or of one.
 pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
-    let row = |it: &PastRollout| {
+    let row = |rollout: &PastRolloutView| {
         html! {
             tr {
-                td { (time(it.created_at)) }
-                td { (group_link(&it.group)) }
-                th scope="row" { (it.version) }
+                td { (time(rollout.created_at)) }
+                td { (group_link(&rollout.group)) }
+                th scope="row" { (rollout.version) }
                 td {
-                    @if let Some(id) = &it.commit { (commit(id, it.repository.as_deref())) " " }
-                    (it.author.as_deref().unwrap_or("–"))
+                    @if let Some(id) = &rollout.commit { (commit(id, rollout.repository.as_deref())) " " }
+                    (rollout.author.as_deref().unwrap_or("–"))
                 }
-                td { (it.ordered_by()) }
-                td { @if let Some(end) = it.ended_at { (span(end.saturating_sub(it.created_at))) } }
-                td.wide { (result(it)) }
+                td { (rollout.requested_by()) }
+                td { @if let Some(end) = rollout.ended_at { (format_duration(end.saturating_sub(rollout.created_at))) } }
+                td.wide { (result_cell(rollout)) }
             }
         }
     };
-    let rollouts = overview.history.iter().filter(|it| only.is_none_or(|group| group == it.group));
+    let rollouts =
+        overview.history.iter().filter(|rollout| only.is_none_or(|group| group == rollout.group));
     if rollouts.clone().next().is_none() {
         return html! { p { "Nothing has been deployed yet." } };
     }
@@ -69,7 +73,7 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
     table("Table of rollouts", &head, &html! { @for it in rollouts { (row(it)) } })
 }
 
-fn result(rollout: &PastRollout) -> Markup {
+fn result_cell(rollout: &PastRolloutView) -> Markup {
     let reason = rollout.reason.as_deref().unwrap_or_default();
     // The sentence that asks for an approval stands beside the buttons, and only there.
     if rollout.awaits_approval {
@@ -77,7 +81,7 @@ fn result(rollout: &PastRollout) -> Markup {
     }
     html! {
         @if let Some(phase) = rollout.phase { (badge(phase)) " " }
-        (with_commands(reason.lines().next().unwrap_or_default()))
+        (highlight_commands(reason.lines().next().unwrap_or_default()))
     }
 }
 

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::Page;
 use baton_api::view::Overview;
 
-const ASKS: &str = "stage 1 awaits your approval. To go on: baton rollout promote -g web";
+const APPROVAL_REASON: &str =
+    "stage 1 awaits your approval. To go on: baton rollout promote -g web";
 
 /// Returns a mesh in which v2 is on its way. `changes` replaces fields of the rollout.
 fn canary(changes: Value) -> Overview {
@@ -35,12 +36,12 @@ fn canary(changes: Value) -> Overview {
     Overview { status, servers: Vec::new(), history: Vec::new(), audit: Vec::new() }
 }
 
-fn shown(path: &str, overview: &Overview) -> String {
-    Page::at(path).sections(overview).into_iter().map(|it| it.html().into_string()).collect()
+fn render(path: &str, overview: &Overview) -> String {
+    Page::from_path(path).sections(overview).into_iter().map(|it| it.html().into_string()).collect()
 }
 
 #[track_caller]
-fn assert_has(html: &str, parts: &[&str]) {
+fn assert_contains(html: &str, parts: &[&str]) {
     for part in parts {
         assert!(html.contains(part), "{part} is not in {html}");
     }
@@ -48,59 +49,72 @@ fn assert_has(html: &str, parts: &[&str]) {
 
 #[test]
 fn each_version_has_its_numbers_and_a_labelled_chart() {
-    let html = shown("/", &canary(json!({})));
-    assert_has(&html, &["<dd>5 %</dd>", "<dd>40</dd>", "10 (25.0 %)", "1 (under 0.1 %)"]);
-    assert_has(&html, &["<dt>Restarts</dt><dd>2</dd>", "not clearly worse", "10 of 40 with v2"]);
-    assert_has(&html, &["requests per 8 s", ">4001<", ">40 s<", ">1 min 20 s<"]);
-    assert_has(&html, &["failures between 8 s and 16 s"]);
+    let html = render("/", &canary(json!({})));
+    assert_contains(&html, &["<dd>5 %</dd>", "<dd>40</dd>", "10 (25.0 %)", "1 (under 0.1 %)"]);
+    assert_contains(
+        &html,
+        &["<dt>Restarts</dt><dd>2</dd>", "not clearly worse", "10 of 40 with v2"],
+    );
+    assert_contains(&html, &["requests per 8 s", ">4001<", ">40 s<", ">1 min 20 s<"]);
+    assert_contains(&html, &["failures between 8 s and 16 s"]);
     // Half of the second step has failed with v2. The one failure with v1 is seen, too.
-    assert_has(&html, &["M56 104V104.0H86.0V64.0H116.0V104Z", "M56 104V102.0H86.0V104Z"]);
+    assert_contains(&html, &["M56 104V104.0H86.0V64.0H116.0V104Z", "M56 104V102.0H86.0V104Z"]);
     assert!(!html.contains("style"), "the Content-Security-Policy forbids inline styles");
 }
 
 #[test]
-fn after_a_rollout_its_charts_stay_on_the_page_of_the_group() {
+fn charts_stay_on_the_group_page_after_a_rollout() {
     let overview = canary(json!({"phase": "done", "over": true}));
-    let front = shown("/", &overview);
-    assert_has(&front, &["Requests of the last minute", "not counted"]);
+    let front = render("/", &overview);
+    assert_contains(&front, &["Requests of the last minute", "not counted"]);
     assert!(!front.contains("<svg"));
-    assert_eq!(shown("/groups/web", &overview).matches("<svg").count(), 2);
+    assert_eq!(render("/groups/web", &overview).matches("<svg").count(), 2);
 }
 
 #[test]
-fn an_approval_is_asked_for_once_and_looks_like_no_outage() {
-    let mut overview = canary(json!({"phase": "paused", "awaits_approval": true, "reason": ASKS}));
+fn pending_approval_is_shown_once_and_not_as_an_outage() {
+    let mut overview =
+        canary(json!({"phase": "paused", "awaits_approval": true, "reason": APPROVAL_REASON}));
     let past = json!({
-        "id": "r2", "group": "web", "version": "v2", "phase": "paused", "reason": ASKS, "over": false, "person": "ann",
+        "id": "r2", "group": "web", "version": "v2", "phase": "paused", "reason": APPROVAL_REASON, "over": false, "person": "ann",
         "created_at": 0, "awaits_approval": true,
     });
     overview.history.push(serde_json::from_value(past).unwrap());
-    let html = shown("/groups/web", &overview);
+    let html = render("/groups/web", &overview);
     assert_eq!(html.matches("awaits your approval").count(), 1, "{html}");
     let first = html.split("<button").nth(1).unwrap();
-    assert_has(first, &["primary", ">Approve<", r#"data-order="promote""#]);
+    assert_contains(first, &["primary", ">Approve<", r#"data-order="promote""#]);
     assert_eq!(html.matches("primary").count(), 1);
-    assert_has(&shown("/", &overview), &["verdict due"]);
+    assert_contains(&render("/", &overview), &["verdict due"]);
 }
 
 #[test]
-fn a_promotion_during_the_watch_is_named_so() {
-    let html = shown("/", &canary(json!({"arrived": 3, "watch_left_seconds": 30})));
-    assert_has(&html, &[">End the watch<", "End the watch of the rollout of v2 on web?"]);
+fn promote_button_is_labeled_end_the_watch_during_the_watch() {
+    let html = render("/", &canary(json!({"arrived": 3, "watch_left_seconds": 30})));
+    assert_contains(&html, &[">End the watch<", "End the watch of the rollout of v2 on web?"]);
     assert!(!html.contains("primary"));
 }
 
 #[test]
-fn only_a_mesh_that_is_seen_to_be_well_is_green() {
+fn banner_is_green_only_if_the_mesh_is_observed_to_be_healthy() {
     let mut overview = canary(json!({}));
     overview.status.groups[0].version = Some("v1".to_owned());
-    assert_has(&shown("/", &overview), &["verdict partly"]);
+    assert_contains(&render("/", &overview), &["verdict partly"]);
     let answer = baton_api::view::SiteView { status: Some(200), ..Default::default() };
     overview.status.sites.entry("web".to_owned()).or_default().views.push(answer);
-    assert_has(&shown("/", &overview), &["verdict good", ">All is well<"]);
+    assert_contains(&render("/", &overview), &["verdict good", ">All is well<"]);
     overview.status.groups[0].blind_spot = Some("no node reads its balancer".to_owned());
-    assert_has(&shown("/", &overview), &["verdict partly", "as far as baton can see"]);
-    assert!(overview.status.unseen().unwrap().contains("baton is not connected to its balancer"));
+    assert_contains(&render("/", &overview), &["verdict partly", "as far as baton can see"]);
+    assert!(
+        overview
+            .status
+            .blind_spot_caveat()
+            .unwrap()
+            .contains("baton is not connected to its balancer")
+    );
     let back = canary(json!({"goes_back": true, "left_behind": ["web3"]}));
-    assert_has(&shown("/", &back), &["verdict back", "rollback under way", "No answer from web3"]);
+    assert_contains(
+        &render("/", &back),
+        &["verdict back", "rollback under way", "No answer from web3"],
+    );
 }

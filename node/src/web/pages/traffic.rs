@@ -7,11 +7,15 @@ use super::chart::{TimeAxis, chart, legend};
 use baton_api::view::{GroupView, VersionTraffic};
 
 /// Returns the traffic of the rollout under way, or else that of the last minute.
-pub(super) fn present(group: &GroupView) -> Markup {
+pub(super) fn current(group: &GroupView) -> Markup {
     let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
     match under_way.and_then(|it| it.traffic.as_ref()) {
-        Some(it) => versions(OF_ROLLOUT, &it.versions, TimeAxis::of(&it.versions, it.step_seconds)),
-        None => versions(RECENT, &group.traffic, None),
+        Some(it) => versions(
+            ROLLOUT_CAPTION,
+            &it.versions,
+            TimeAxis::for_versions(&it.versions, it.step_seconds),
+        ),
+        None => versions(RECENT_CAPTION, &group.traffic, None),
     }
 }
 
@@ -19,18 +23,19 @@ pub(super) fn present(group: &GroupView) -> Markup {
 pub(super) fn past(group: &GroupView) -> Markup {
     let ended = group.last_rollout.as_ref().filter(|it| it.over);
     let Some(traffic) = ended.and_then(|it| it.traffic.as_ref()) else { return Markup::default() };
-    let Some(axis) = TimeAxis::of(&traffic.versions, traffic.step_seconds) else {
+    let Some(axis) = TimeAxis::for_versions(&traffic.versions, traffic.step_seconds) else {
         return Markup::default();
     };
     html! {
         h2 { "During the last rollout" }
-        section.card { (versions(OF_ROLLOUT, &traffic.versions, Some(axis))) }
+        section.card { (versions(ROLLOUT_CAPTION, &traffic.versions, Some(axis))) }
     }
 }
 
 /// Captions, which name the time that the numbers are of.
-const OF_ROLLOUT: &str = "Requests during the rollout, as far as the present leader has seen it.";
-const RECENT: &str = "Requests of the last minute.";
+const ROLLOUT_CAPTION: &str =
+    "Requests during the rollout, as far as the present leader has seen it.";
+const RECENT_CAPTION: &str = "Requests of the last minute.";
 
 fn versions(caption: &str, all: &[VersionTraffic], axis: Option<TimeAxis>) -> Markup {
     html! {
@@ -41,7 +46,7 @@ fn versions(caption: &str, all: &[VersionTraffic], axis: Option<TimeAxis>) -> Ma
                     @for traffic in all {
                         li {
                             strong { (traffic.version) }
-                            (numbers(traffic))
+                            (statistics(traffic))
                             @if let Some(axis) = axis { (chart(traffic, axis)) }
                         }
                     }
@@ -52,12 +57,12 @@ fn versions(caption: &str, all: &[VersionTraffic], axis: Option<TimeAxis>) -> Ma
     }
 }
 
-fn numbers(traffic: &VersionTraffic) -> Markup {
+fn statistics(traffic: &VersionTraffic) -> Markup {
     let requests = traffic.requests.map(|it| it.total().to_string());
     let facts = [
         ("Weight now", traffic.weight_percent.map(|it| format!("{it} %"))),
         ("Requests", Some(requests.unwrap_or_else(|| "not counted".to_owned()))),
-        ("Failed", traffic.requests.map(failures)),
+        ("Failed", traffic.requests.map(format_failures)),
         (
             "Unanswered",
             traffic
@@ -82,7 +87,7 @@ fn numbers(traffic: &VersionTraffic) -> Markup {
     }
 }
 
-fn failures(count: RequestCount) -> String {
+fn format_failures(count: RequestCount) -> String {
     match (count.failed, 100.0 * count.failure_rate()) {
         (0, _) => "0".to_owned(),
         (failed, percent) if percent < 0.1 => format!("{failed} (under 0.1 %)"),

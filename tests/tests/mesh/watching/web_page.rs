@@ -5,13 +5,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use baton_api::problem::Problem;
+use baton_api::error::ApiError;
 use baton_api::request::{Accepted, ActionRequest};
 use baton_api::view::{self, Overview};
 use baton_base::id::GroupName;
 use baton_node::monitor::rules::WithNotices as _;
-use baton_node::server::access::Access;
-use baton_node::web::{Site, Source};
+use baton_node::server::web_auth::WebAuth;
+use baton_node::web::{WebBackend, WebUi};
 use baton_protocol::node::Node;
 use baton_tests::guide::command;
 use baton_tests::mesh::Mesh;
@@ -85,19 +85,19 @@ impl Recording {
     }
 }
 
-impl Source for Recording {
-    fn overview(&self) -> BoxFuture<'_, Result<Overview, Problem>> {
+impl WebBackend for Recording {
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, ApiError>> {
         let at = (self.begun.elapsed().as_millis() / 100) as usize % self.overviews.len();
         Box::pin(async move { Ok(self.overviews[at].clone()) })
     }
 
-    fn act(&self, _: GroupName, _: ActionRequest) -> BoxFuture<'_, Result<Accepted, Problem>> {
+    fn act(&self, _: GroupName, _: ActionRequest) -> BoxFuture<'_, Result<Accepted, ApiError>> {
         unreachable!("nobody is signed in")
     }
 }
 
 fn show_simulated(nodes: usize) {
-    let site = Site::new(Arc::new(Recording::of(nodes)), Access::default(), Vec::new());
+    let site = WebUi::new(Arc::new(Recording::of(nodes)), WebAuth::default(), Vec::new());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let origin = format!("http://{}", listener.local_addr().unwrap());

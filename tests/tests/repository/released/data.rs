@@ -16,7 +16,7 @@ use baton_host::store::{ReleaseFile, Store};
 use baton_mesh::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
 use baton_mesh::trust::credential::{Permission, Signer};
 use baton_mesh::trust::token::{JoinToken, TokenError};
-use baton_node::disk::{STATE_FILE, read_copy as read_state};
+use baton_node::state_db::{STATE_FILE, read_copy as read_state};
 use baton_protocol::node::Node;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::document::GroupDocument;

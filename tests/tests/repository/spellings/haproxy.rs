@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use baton_api::view::{BalancerServer, BalancerView};
-use baton_balancer::configuration::files::{Files, difference, in_form_of};
-use baton_balancer::configuration::{Edit, Request, lookup};
-use baton_files::saved;
+use baton_balancer::haproxy_config::files::{SurroundingFiles, diff, restore_line_endings};
+use baton_balancer::haproxy_config::{BackendEdit, HaProxyRequest, resolver};
+use baton_files::text_file;
 use baton_tests::haproxy::find;
 use baton_tests::mesh::wait;
 use baton_tests::ports::free_port;
@@ -107,21 +107,21 @@ proptest! {
         if has_second {
             text += &format!("backend api\n server second {}:PORT track shop/{}\n", hosts[1], names[1]);
         }
-        let before = saved::decode(comment) + &text.replace("PORT", &port.to_string()).replace('\n', end);
+        let before = text_file::decode(comment) + &text.replace("PORT", &port.to_string()).replace('\n', end);
         let environment = [("FROM_UNIT".to_owned(), port.to_string())].into();
-        let files = Files { earlier: vec![(first.clone(), earlier.clone())], later: Vec::new(), environment };
-        let request = Request { group: "web".parse().unwrap(), backend: None, httpchk: None, http2: false, no_cookie: false, reload: None };
-        let edit = Edit { request: &request, files: &files, view: &view, groups: &[], lookup: &lookup() };
-        let edited = edit.of(&before).unwrap();
-        let after = in_form_of(&before, &edited.text);
-        prop_assert_eq!(edit.of(&after).unwrap().text, edited.text);
-        let others = |text: &str| Vec::from_iter(text.split_inclusive('\n').filter(|it| !it.contains("server ") || it.contains("server x")).map(saved::encode));
+        let files = SurroundingFiles { earlier: vec![(first.clone(), earlier.clone())], later: Vec::new(), environment };
+        let request = HaProxyRequest { group: "web".parse().unwrap(), backend: None, httpchk: None, http2: false, no_cookie: false, reload: None };
+        let edit = BackendEdit { request: &request, files: &files, view: &view, groups: &[], lookup: &resolver() };
+        let edited = edit.apply_to(&before).unwrap();
+        let after = restore_line_endings(&before, &edited.text);
+        prop_assert_eq!(edit.apply_to(&after).unwrap().text, edited.text);
+        let others = |text: &str| Vec::from_iter(text.split_inclusive('\n').filter(|it| !it.contains("server ") || it.contains("server x")).map(text_file::encode));
         prop_assert_eq!(others(&after), others(&before));
         prop_assert_eq!(after.matches('\r').count(), before.matches('\r').count());
-        prop_assert_eq!(difference(&before, &after).lines().count(), if has_second { 6 } else { 4 });
+        prop_assert_eq!(diff(&before, &after).lines().count(), if has_second { 6 } else { 4 });
 
         std::fs::write(&first, earlier).unwrap();
-        std::fs::write(&own, saved::encode(&after)).unwrap();
+        std::fs::write(&own, text_file::encode(&after)).unwrap();
         let mut command = Command::new(program);
         command.env("FROM_UNIT", port.to_string()).args(["-db", "-f"]).arg(first).arg("-f").arg(own);
         let mut haproxy = Running(command.spawn().unwrap());

@@ -6,7 +6,7 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_base::collect::CollectTree as _;
 use baton_mesh::trust::certificate::MemberRole;
 use globset::Glob;
@@ -64,7 +64,7 @@ fn names<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Er
 impl Inventory {
     /// Returns the servers to set up. `limit` has patterns, as for `--limit` of Ansible. The witnesses may be
     /// hosts of the inventory or other servers.
-    pub fn hosts(&self, limit: &[String], witnesses: &[String]) -> Result<Vec<Host>, Failed> {
+    pub fn hosts(&self, limit: &[String], witnesses: &[String]) -> Result<Vec<Host>, CommandError> {
         let mut members = self.choose(limit)?;
         let known: Vec<_> = witnesses.iter().map(|witness| self.known_as(witness)).collect();
         members.retain(|name| !known.contains(&Some(name)));
@@ -88,7 +88,7 @@ impl Inventory {
         self.all().into_iter().find(|name| *name == wanted || has_address(name))
     }
 
-    fn host(&self, name: &str) -> Result<Host, Failed> {
+    fn host(&self, name: &str) -> Result<Host, CommandError> {
         // As in Ansible, a deeper group wins over its parents, a later name over an earlier one, and the host over all.
         let has_host = |group: &&String| {
             *group == ALL || self.members(group).is_ok_and(|it| it.contains(name))
@@ -118,7 +118,7 @@ impl Inventory {
         grouped.chain(self.meta.hostvars.keys()).map(String::as_str).collect_set()
     }
 
-    fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, Failed> {
+    fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, CommandError> {
         // Colons separate patterns, except in an IPv6 address.
         let is_separator = |word: &str, sign| {
             sign == ':' && word.trim_start_matches(['!', '&']).parse::<Ipv6Addr>().is_err()
@@ -139,17 +139,19 @@ impl Inventory {
             chosen.retain(|host| members.contains(host) == pattern.starts_with('&'));
         }
         match chosen.is_empty() {
-            true => Err(Failed::refused("the inventory has no hosts, or --limit leaves none")),
+            true => {
+                Err(CommandError::refused("the inventory has no hosts, or --limit leaves none"))
+            }
             false => Ok(chosen),
         }
     }
 
     /// Returns the hosts of the groups and the hosts whose names fit a pattern, in which `*` and `?` stand for any characters.
-    fn matching(&self, pattern: &str) -> Result<BTreeSet<&str>, Failed> {
+    fn matching(&self, pattern: &str) -> Result<BTreeSet<&str>, CommandError> {
         if !pattern.contains(['*', '?']) {
             return self.members(pattern);
         }
-        let glob = Glob::new(pattern).map_err(Failed::refused)?.compile_matcher();
+        let glob = Glob::new(pattern).map_err(CommandError::refused)?.compile_matcher();
         let mut hosts = self.all().into_iter().filter(|it| glob.is_match(it)).collect_set();
         for group in self.groups.keys().filter(|it| glob.is_match(it)) {
             hosts.append(&mut self.members(group)?);
@@ -158,7 +160,7 @@ impl Inventory {
     }
 
     /// Returns the hosts of a group and of the groups in it, or the host with this name.
-    fn members(&self, name: &str) -> Result<BTreeSet<&str>, Failed> {
+    fn members(&self, name: &str) -> Result<BTreeSet<&str>, CommandError> {
         let all = self.all();
         if name == ALL {
             return Ok(all);
@@ -177,9 +179,9 @@ impl Inventory {
         Ok(hosts)
     }
 
-    fn unknown(&self, name: &str) -> Failed {
+    fn unknown(&self, name: &str) -> CommandError {
         let groups: Vec<_> = self.groups.keys().map(String::as_str).collect();
-        Failed::refused(format!(
+        CommandError::refused(format!(
             "the inventory has no group or host {name}. Its groups are: {}",
             groups.join(", ")
         ))
@@ -233,7 +235,7 @@ mod tests {
     }"#;
 
     /// Returns the destinations of the chosen hosts, each with its role.
-    fn hosts(limit: &[&str], witnesses: &[&str]) -> Result<Vec<String>, Failed> {
+    fn hosts(limit: &[&str], witnesses: &[&str]) -> Result<Vec<String>, CommandError> {
         let inventory: Inventory = serde_json::from_str(LISTING).unwrap();
         let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
         let hosts = inventory.hosts(&texts(limit), &texts(witnesses))?;

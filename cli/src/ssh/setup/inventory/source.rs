@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use baton_api::exit::Failed;
-use baton_files::saved;
+use baton_api::exit::CommandError;
+use baton_files::text_file;
 
 use super::Inventory;
 use crate::ssh::{caller, quoted};
@@ -20,26 +20,27 @@ const INVENTORY_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 impl Inventory {
     /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for standard input.
-    pub fn read(path: &Path) -> Result<Self, Failed> {
-        let failed = |why: &dyn Display| Failed::refused(format!("{}: {why}", path.display()));
+    pub fn read(path: &Path) -> Result<Self, CommandError> {
+        let failed =
+            |why: &dyn Display| CommandError::refused(format!("{}: {why}", path.display()));
         if path == Path::new("-") {
-            let text = saved::read_from(io::stdin(), INVENTORY_BYTES_MAX)
+            let text = text_file::read_from(io::stdin(), INVENTORY_BYTES_MAX)
                 .map_err(|error| failed(&error))?;
             return parse(&text).map_err(|_| {
                 let command = command_elsewhere("hosts.ini");
                 let text = "standard input has no inventory. On your own machine, run";
-                Failed::refused(format!("{text}: {command}"))
+                CommandError::refused(format!("{text}: {command}"))
             });
         }
         // A directory has no text, and is left to Ansible.
-        let text = (!path.is_dir()).then(|| saved::read(path, INVENTORY_BYTES_MAX)).transpose();
+        let text = (!path.is_dir()).then(|| text_file::read(path, INVENTORY_BYTES_MAX)).transpose();
         parse(&text.map_err(|error| failed(&error))?.unwrap_or_default())
             .or_else(|_| list(path).map_err(|why| failed(&why)))
     }
 }
 
 fn parse(text: &str) -> serde_json::Result<Inventory> {
-    serde_json::from_str(&saved::readable(text.trim_start_matches('\u{feff}')))
+    serde_json::from_str(&text_file::to_display_text(text.trim_start_matches('\u{feff}')))
 }
 
 /// Reads an inventory with `ansible-inventory`.

@@ -1,6 +1,6 @@
 //! Variables of an inventory's host: the login, and those that the Ansible role of baton has.
 
-use baton_api::exit::Failed;
+use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
 use serde_json::{Map, Value};
 
@@ -44,21 +44,21 @@ pub(super) struct Variables<'a> {
 
 impl Variables<'_> {
     /// Returns the server that the variables describe.
-    pub fn to_host(&self) -> Result<Host, Failed> {
+    pub fn to_host(&self) -> Result<Host, CommandError> {
         let is_witness = self.text(&["baton_witness"])?.is_some_and(|text| is_true(&text));
         let role = if is_witness { MemberRole::Witness } else { MemberRole::Member };
         Ok(Host { name: None, login: self.login()?, role, config: self.config()? })
     }
 
     /// Returns the login. Each variable has an older name, which Ansible prefers.
-    fn login(&self) -> Result<Login, Failed> {
+    fn login(&self) -> Result<Login, CommandError> {
         let host = self.host.to_owned();
         let connection = self.text(&["ansible_connection"])?;
         match connection.as_deref().and_then(|it| it.rsplit('.').next()) {
             Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
             // baton would reach another machine of that name, or none.
             Some(other) if WITHOUT_SSH.contains(&other) => {
-                return Err(Failed::refused(format!(
+                return Err(CommandError::refused(format!(
                     "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
                 )));
             }
@@ -73,27 +73,27 @@ impl Variables<'_> {
         let port = self.text(&["ansible_ssh_port", "ansible_port"])?;
         let port = port.map(|port| {
             let why = format!("{host}: ansible_port must be a number up to 65535, and is {port}");
-            port.parse().map_err(|_| Failed::refused(why))
+            port.parse().map_err(|_| CommandError::refused(why))
         });
         let key_file = self.text(&["ansible_ssh_private_key_file", "ansible_private_key_file"])?;
         Ok(Login { host, destination, port: port.transpose()?, key_file })
     }
 
-    fn config(&self) -> Result<Option<String>, Failed> {
+    fn config(&self) -> Result<Option<String>, CommandError> {
         let Some(variable) = self.value(&["baton_config"])? else { return Ok(None) };
-        let failed = |why| Failed::refused(format!("{}: baton_config: {why}", self.host));
+        let failed = |why| CommandError::refused(format!("{}: baton_config: {why}", self.host));
         let text = config::to_toml(&variable).map_err(failed)?;
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
 
     /// Returns the first of these variables that is set.
-    fn value(&self, names: &[&str]) -> Result<Option<Value>, Failed> {
+    fn value(&self, names: &[&str]) -> Result<Option<Value>, CommandError> {
         let set = names.iter().find_map(|name| Some((name, self.values?.get(*name)?)));
         let Some((name, value)) = set.filter(|(_, value)| !value.is_null()) else {
             return Ok(None);
         };
         resolved(value).map(Some).ok_or_else(|| {
-            Failed::refused(format!(
+            CommandError::refused(format!(
                 "{}: {name} is encrypted or a template, which only a playbook can read. Give this host a plain value, or use the \
                  Ansible role baton.mesh.server",
                 self.host
@@ -102,7 +102,7 @@ impl Variables<'_> {
     }
 
     /// Returns a value as text. In the INI format, numbers and switches are often texts.
-    fn text(&self, names: &[&str]) -> Result<Option<String>, Failed> {
+    fn text(&self, names: &[&str]) -> Result<Option<String>, CommandError> {
         let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         Ok(self.value(names)?.map(text).filter(|text| !text.is_empty()))
     }
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    fn host(variables: Value) -> Result<Host, Failed> {
+    fn host(variables: Value) -> Result<Host, CommandError> {
         Variables { host: "web2", values: variables.as_object() }.to_host()
     }
 

@@ -12,13 +12,13 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use super::partial::locked;
+use super::partial::lock_ignoring_poison;
 
 mod tests;
 
 /// Change of the disk, by path.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum DiskChange {
     MakeDir(PathBuf, u32),
     MakeFile(PathBuf, u32),
     MakeLink(PathBuf, PathBuf),
@@ -33,7 +33,7 @@ pub(super) enum Change {
     SyncAll(PathBuf),
 }
 
-impl Change {
+impl DiskChange {
     fn path(&self) -> &Path {
         match self {
             Self::MakeDir(path, _)
@@ -52,11 +52,11 @@ impl Change {
 }
 
 /// Recorded changes by data directory, because tests run at the same time.
-static TAPES: Mutex<BTreeMap<PathBuf, Vec<Change>>> = Mutex::new(BTreeMap::new());
+static RECORDINGS: Mutex<BTreeMap<PathBuf, Vec<DiskChange>>> = Mutex::new(BTreeMap::new());
 
 /// Records a change, if its data directory is being recorded.
-pub(super) fn note(change: Change) {
-    let mut tapes = locked(&TAPES);
+pub(super) fn record_change(change: DiskChange) {
+    let mut tapes = lock_ignoring_poison(&RECORDINGS);
     let tape = tapes.iter_mut().find(|(root, _)| change.path().starts_with(root));
     if let Some((_, tape)) = tape {
         tape.push(change);
@@ -64,18 +64,18 @@ pub(super) fn note(change: Change) {
 }
 
 /// Records all changes below `root` from now on.
-pub(super) fn record(root: &Path) {
-    locked(&TAPES).insert(root.to_owned(), Vec::new());
+pub(super) fn start_recording(root: &Path) {
+    lock_ignoring_poison(&RECORDINGS).insert(root.to_owned(), Vec::new());
 }
 
 /// Returns the recorded changes.
-pub(super) fn recorded(root: &Path) -> Vec<Change> {
-    locked(&TAPES).get(root).cloned().unwrap_or_default()
+pub(super) fn recorded(root: &Path) -> Vec<DiskChange> {
+    lock_ignoring_poison(&RECORDINGS).get(root).cloned().unwrap_or_default()
 }
 
 /// Loss of changes that were not synced.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Loss {
+pub(super) enum LossModel {
     /// No change is lost.
     Nothing,
     /// All changes are lost.
@@ -83,7 +83,7 @@ pub(super) enum Loss {
     /// Written bytes become zeros. Names, lengths and modes are kept.
     Bytes,
     /// Random for each change, drawn from this seed.
-    Chance(u64),
+    Random(u64),
 }
 
 /// Fate of one change that was not synced.
@@ -95,39 +95,41 @@ enum Fate {
     Torn,
 }
 
-impl Loss {
-    fn below(&mut self, n: usize) -> usize {
-        let Self::Chance(state) = self else { return 0 };
+impl LossModel {
+    fn random_below(&mut self, n: usize) -> usize {
+        let Self::Random(state) = self else { return 0 };
         *state =
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(*state >> 33).unwrap_or(0) % n
     }
 
     /// Returns how many of a directory's `unsynced` changes survive, the first ones.
-    fn entries(&mut self, unsynced: usize) -> usize {
+    fn surviving_entries(&mut self, unsynced: usize) -> usize {
         match self {
             Self::Nothing | Self::Bytes => unsynced,
             Self::Everything => 0,
-            Self::Chance(_) => self.below(unsynced + 1),
+            Self::Random(_) => self.random_below(unsynced + 1),
         }
     }
 
-    fn fate(&mut self, lost: &Late) -> Fate {
+    fn fate(&mut self, change: &UnsyncedChange) -> Fate {
         match self {
             Self::Nothing => Fate::Kept,
             Self::Everything => Fate::Lost,
-            Self::Bytes if matches!(lost, Late::Write(..)) => Fate::Zeroed,
+            Self::Bytes if matches!(change, UnsyncedChange::Write(..)) => Fate::Zeroed,
             Self::Bytes => Fate::Kept,
-            Self::Chance(_) => [Fate::Kept, Fate::Lost, Fate::Zeroed, Fate::Torn][self.below(4)],
+            Self::Random(_) => {
+                [Fate::Kept, Fate::Lost, Fate::Zeroed, Fate::Torn][self.random_below(4)]
+            }
         }
     }
 }
 
 /// Change of one file, directory or link that is not synced.
 #[derive(Clone, Debug)]
-enum Late {
-    Enter(OsString, usize),
-    Leave(OsString),
+enum UnsyncedChange {
+    AddEntry(OsString, usize),
+    RemoveEntry(OsString),
     Write(u64, Vec<u8>),
     SetLen(u64),
     SetMode(u32),
@@ -145,127 +147,139 @@ enum Content {
 struct Inode {
     content: Content,
     mode: Option<u32>,
-    late: Vec<Late>,
+    unsynced: Vec<UnsyncedChange>,
 }
 
 impl Inode {
     fn new(content: Content) -> Self {
-        Self { content, mode: None, late: Vec::new() }
+        Self { content, mode: None, unsynced: Vec::new() }
     }
 
-    fn take(&mut self, late: Late) {
-        match (late, &mut self.content) {
-            (Late::Enter(name, inode), Content::Dir(entries)) => drop(entries.insert(name, inode)),
-            (Late::Leave(name), Content::Dir(entries)) => drop(entries.remove(&name)),
-            (Late::Write(offset, bytes), Content::File(file)) => {
+    fn apply(&mut self, change: UnsyncedChange) {
+        match (change, &mut self.content) {
+            (UnsyncedChange::AddEntry(name, inode), Content::Dir(entries)) => {
+                entries.insert(name, inode);
+            }
+            (UnsyncedChange::RemoveEntry(name), Content::Dir(entries)) => {
+                entries.remove(&name);
+            }
+            (UnsyncedChange::Write(offset, bytes), Content::File(file)) => {
                 let start = usize::try_from(offset).unwrap();
                 file.resize(file.len().max(start + bytes.len()), 0);
                 file[start..start + bytes.len()].copy_from_slice(&bytes);
             }
-            (Late::SetLen(len), Content::File(file)) => {
+            (UnsyncedChange::SetLen(len), Content::File(file)) => {
                 file.resize(usize::try_from(len).unwrap(), 0)
             }
-            (Late::SetMode(mode), _) => self.mode = Some(mode),
-            (late, content) => panic!("{late:?} of {content:?}"),
+            (UnsyncedChange::SetMode(mode), _) => self.mode = Some(mode),
+            (change, content) => panic!("{change:?} of {content:?}"),
         }
     }
 
     fn sync(&mut self) {
-        for late in std::mem::take(&mut self.late) {
-            self.take(late);
+        for change in std::mem::take(&mut self.unsynced) {
+            self.apply(change);
         }
     }
 
-    fn now(&self) -> Self {
+    fn with_all_changes(&self) -> Self {
         let mut now = self.clone();
         now.sync();
         now
     }
 
-    fn after(&self, loss: &mut Loss) -> Self {
-        let mut left = Self { late: Vec::new(), ..self.clone() };
+    fn after_power_cut(&self, loss: &mut LossModel) -> Self {
+        let mut remaining = Self { unsynced: Vec::new(), ..self.clone() };
         if matches!(self.content, Content::Dir(_)) {
-            let kept = loss.entries(self.late.len());
-            self.late.iter().take(kept).for_each(|late| left.take(late.clone()));
-            return left;
+            let kept = loss.surviving_entries(self.unsynced.len());
+            self.unsynced.iter().take(kept).for_each(|change| remaining.apply(change.clone()));
+            return remaining;
         }
-        for late in &self.late {
-            match (loss.fate(late), late.clone()) {
+        for change in &self.unsynced {
+            match (loss.fate(change), change.clone()) {
                 (Fate::Lost, _) => {}
-                (Fate::Zeroed, Late::Write(offset, bytes)) => {
-                    left.take(Late::Write(offset, vec![0; bytes.len()]));
+                (Fate::Zeroed, UnsyncedChange::Write(offset, bytes)) => {
+                    remaining.apply(UnsyncedChange::Write(offset, vec![0; bytes.len()]));
                 }
-                (Fate::Torn, Late::Write(offset, mut bytes)) => {
+                (Fate::Torn, UnsyncedChange::Write(offset, mut bytes)) => {
                     bytes.truncate(bytes.len() / 2);
-                    left.take(Late::Write(offset, bytes));
+                    remaining.apply(UnsyncedChange::Write(offset, bytes));
                 }
-                (_, late) => left.take(late),
+                (_, change) => remaining.apply(change),
             }
         }
-        left
+        remaining
     }
 }
 
 /// Disk that loses what was not synced.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct SimulatedDisk {
     root: PathBuf,
     /// Inodes, the first of which is the root.
     inodes: Vec<Inode>,
 }
 
-impl Disk {
+impl SimulatedDisk {
     pub(super) fn new(root: &Path) -> Self {
         let top = Inode::new(Content::Dir(BTreeMap::new()));
         Self { root: root.to_owned(), inodes: vec![top] }
     }
 
-    pub(super) fn apply(&mut self, change: Change) {
+    pub(super) fn apply(&mut self, change: DiskChange) {
         match change {
-            Change::MakeDir(path, mode) => {
+            DiskChange::MakeDir(path, mode) => {
                 self.make(&path, Content::Dir(BTreeMap::new()), Some(mode))
             }
-            Change::MakeFile(path, mode) => self.make(&path, Content::File(Vec::new()), Some(mode)),
-            Change::MakeLink(path, target) => self.make(&path, Content::Link(target), None),
-            Change::HardLink(from, to) => {
+            DiskChange::MakeFile(path, mode) => {
+                self.make(&path, Content::File(Vec::new()), Some(mode))
+            }
+            DiskChange::MakeLink(path, target) => self.make(&path, Content::Link(target), None),
+            DiskChange::HardLink(from, to) => {
                 let linked = self.find(&from).unwrap();
-                self.later(parent(&to), Late::Enter(name(&to), linked));
+                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), linked));
             }
-            Change::Write(path, offset, bytes) => self.later(&path, Late::Write(offset, bytes)),
-            Change::SetLen(path, len) => self.later(&path, Late::SetLen(len)),
-            Change::SetMode(path, mode) => self.later(&path, Late::SetMode(mode)),
-            Change::Rename(from, to) => {
+            DiskChange::Write(path, offset, bytes) => {
+                self.push_unsynced(&path, UnsyncedChange::Write(offset, bytes))
+            }
+            DiskChange::SetLen(path, len) => self.push_unsynced(&path, UnsyncedChange::SetLen(len)),
+            DiskChange::SetMode(path, mode) => {
+                self.push_unsynced(&path, UnsyncedChange::SetMode(mode))
+            }
+            DiskChange::Rename(from, to) => {
                 let moved = self.find(&from).unwrap();
-                self.later(parent(&to), Late::Enter(name(&to), moved));
-                self.later(parent(&from), Late::Leave(name(&from)));
+                self.push_unsynced(parent(&to), UnsyncedChange::AddEntry(name(&to), moved));
+                self.push_unsynced(parent(&from), UnsyncedChange::RemoveEntry(name(&from)));
             }
-            Change::Remove(path) => self.later(parent(&path), Late::Leave(name(&path))),
-            Change::Sync(path) => {
+            DiskChange::Remove(path) => {
+                self.push_unsynced(parent(&path), UnsyncedChange::RemoveEntry(name(&path)))
+            }
+            DiskChange::Sync(path) => {
                 let synced = self.find(&path).unwrap();
                 self.inodes[synced].sync();
             }
-            Change::SyncAll(_) => self.inodes.iter_mut().for_each(Inode::sync),
+            DiskChange::SyncAll(_) => self.inodes.iter_mut().for_each(Inode::sync),
         }
     }
 
     /// Creates in the directory `to` what is left after a power cut at this moment.
-    pub(super) fn cut(&self, to: &Path, mut loss: Loss) {
-        self.put(0, to, &mut loss);
+    pub(super) fn cut_power(&self, to: &Path, mut loss: LossModel) {
+        self.materialize(0, to, &mut loss);
     }
 
-    fn put(&self, inode: usize, to: &Path, loss: &mut Loss) {
-        let left = self.inodes[inode].after(loss);
-        match &left.content {
+    fn materialize(&self, inode: usize, to: &Path, loss: &mut LossModel) {
+        let remaining = self.inodes[inode].after_power_cut(loss);
+        match &remaining.content {
             Content::Dir(entries) => {
                 fs::create_dir_all(to).unwrap();
                 for (name, inode) in entries {
-                    self.put(*inode, &to.join(name), loss);
+                    self.materialize(*inode, &to.join(name), loss);
                 }
             }
             Content::File(bytes) => fs::write(to, bytes).unwrap(),
             Content::Link(target) => return symlink(target, to).unwrap(),
         }
-        if let Some(mode) = left.mode {
+        if let Some(mode) = remaining.mode {
             fs::set_permissions(to, Permissions::from_mode(mode)).unwrap();
         }
     }
@@ -274,19 +288,19 @@ impl Disk {
         if self.find(path).is_none() {
             self.inodes.push(Inode { mode, ..Inode::new(content) });
             let made = self.inodes.len() - 1;
-            self.later(parent(path), Late::Enter(name(path), made));
+            self.push_unsynced(parent(path), UnsyncedChange::AddEntry(name(path), made));
         }
     }
 
-    fn later(&mut self, path: &Path, late: Late) {
+    fn push_unsynced(&mut self, path: &Path, change: UnsyncedChange) {
         let inode = self.find(path).unwrap();
-        self.inodes[inode].late.push(late);
+        self.inodes[inode].unsynced.push(change);
     }
 
     /// Returns the inode at a path, synced or not.
     fn find(&self, path: &Path) -> Option<usize> {
         let inside = path.strip_prefix(&self.root).unwrap();
-        inside.iter().try_fold(0, |dir, name| match self.inodes[dir].now().content {
+        inside.iter().try_fold(0, |dir, name| match self.inodes[dir].with_all_changes().content {
             Content::Dir(entries) => entries.get(name).copied(),
             _ => None,
         })

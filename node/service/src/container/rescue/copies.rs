@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use baton_base::id::GroupName;
 use jiff::Timestamp;
 
-use crate::container::inspection::Present;
+use crate::container::inspection::ContainerInfo;
 use crate::container::layer::relative;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 
 /// Directory of all copies. It lies outside the data directory, which people delete to let a server start anew.
-const RESCUED: &str = "/var/lib/baton-rescued";
+const RESCUE_DIR: &str = "/var/lib/baton-rescued";
 
 /// Size of the copy of one container.
 const COPY_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -24,38 +24,38 @@ const COPIES_KEPT: usize = 5;
 
 /// Returns the directory with the copies of a group.
 pub fn directory(group: &GroupName) -> PathBuf {
-    Path::new(RESCUED).join(group.as_str())
+    Path::new(RESCUE_DIR).join(group.as_str())
 }
 
 /// Reason why a file is left out of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Excess {
+pub(super) enum SkipReason {
     #[error("the databases have over {} MiB", COPY_BYTES_MAX >> 20)]
     Size,
     #[error("a database would take over half of the free space")]
-    Room,
+    DiskSpace,
 }
 
 /// Result of a copy.
-pub(super) struct Copied {
+pub(super) struct CopyOutcome {
     /// Directory of the copy; `None` if it has no files.
     pub(super) directory: Option<PathBuf>,
     /// Reason why it lacks a file.
-    pub(super) excess: Option<Excess>,
+    pub(super) skip_reason: Option<SkipReason>,
 }
 
 /// Copy in the making. It appears at once, with each file that is within the bounds.
-pub(super) struct NewCopy {
+pub(super) struct PendingCopy {
     staging: PathBuf,
     /// Name such as `20300102T030405Z_0123456789ab_86400s`: the time, the container, and how long that had lived.
     name: String,
     bytes: u64,
-    excess: Option<Excess>,
+    skip_reason: Option<SkipReason>,
 }
 
-impl NewCopy {
+impl PendingCopy {
     /// Begins the copy of a container. Nothing is written unless a file is added.
-    pub(super) fn begin(directory: &Path, name: &str, container: &Present) -> Self {
+    pub(super) fn new(directory: &Path, name: &str, container: &ContainerInfo) -> Self {
         let staging = directory.join(format!(".{name}"));
         let _ = baton_files::remove::tree(&staging); // of a copy that was killed
         let now = Timestamp::now();
@@ -64,7 +64,7 @@ impl NewCopy {
             .parse()
             .map_or(0, |created| now.duration_since(created).as_secs().max(0));
         let name = format!("{}_{:.12}_{age}s", now.strftime("%Y%m%dT%H%M%SZ"), container.id);
-        Self { staging, name, bytes: 0, excess: None }
+        Self { staging, name, bytes: 0, skip_reason: None }
     }
 
     pub(super) fn staging(&self) -> &Path {
@@ -74,19 +74,19 @@ impl NewCopy {
     /// Adds the file that the container has at `path`, unless it exceeds a bound. A large cache must not cost the others their copy.
     pub(super) fn add(&mut self, path: &Path, size: u64, contents: impl Read) -> io::Result<()> {
         if self.bytes.saturating_add(size) > COPY_BYTES_MAX {
-            self.excess = Some(Excess::Size);
+            self.skip_reason = Some(SkipReason::Size);
             return Ok(());
         }
         let to = self.staging.join(relative(path));
         let parents = Vec::from_iter(to.ancestors().skip(1).take_while(|parent| !parent.exists()));
-        parents.iter().rev().try_for_each(|parent| Access::Private.directory(parent))?;
+        parents.iter().rev().try_for_each(|parent| FileAccess::Private.ensure_directory(parent))?;
         let disk = rustix::fs::statvfs(&self.staging)?;
         if size > disk.f_bavail.saturating_mul(disk.f_frsize) / 2 {
-            self.excess = Some(Excess::Room);
+            self.skip_reason = Some(SkipReason::DiskSpace);
             return Ok(());
         }
         self.bytes += size;
-        let mut file = Access::Private.new_file(&to)?;
+        let mut file = FileAccess::Private.create_new_file(&to)?;
         io::copy(&mut contents.take(size), &mut file)?;
         file.sync_all()?;
         to.ancestors()
@@ -96,8 +96,8 @@ impl NewCopy {
     }
 
     /// Makes the copy appear.
-    pub(super) fn finish(self) -> io::Result<Copied> {
-        Ok(Copied { directory: self.publish()?, excess: self.excess })
+    pub(super) fn finish(self) -> io::Result<CopyOutcome> {
+        Ok(CopyOutcome { directory: self.publish()?, skip_reason: self.skip_reason })
     }
 
     fn publish(&self) -> io::Result<Option<PathBuf>> {
@@ -118,8 +118,9 @@ impl NewCopy {
         let earlier = names()?.into_iter().find(|name| {
             age_of(name).is_some() && name.split('_').nth(1) == self.name.split('_').nth(1)
         });
-        if let Some(earlier) =
-            earlier.as_ref().filter(|it| self.excess.is_some() || **it == self.name)
+        if let Some(earlier) = earlier
+            .as_ref()
+            .filter(|earlier_name| self.skip_reason.is_some() || **earlier_name == self.name)
         {
             return baton_files::remove::tree(&self.staging)
                 .map(|()| Some(directory.join(earlier)));
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_loop_displaces_no_copy_of_a_container_that_has_served() {
+    fn crash_loop_does_not_evict_copy_of_long_lived_container() {
         let name = |second: u32, age: u32| format!("20300102T0304{second:02}Z_{second:012}_{age}s");
         let mut names = vec![name(0, 1), name(1, 86_400), "mine".to_owned()];
         names.extend((2..50).map(|second| name(second, 1)));

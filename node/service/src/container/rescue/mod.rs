@@ -15,44 +15,44 @@ use std::time::Duration;
 use baton_base::id::GroupName;
 use tokio::time::{sleep, timeout};
 
-use super::inspection::{Present, inspect, names};
-use super::layer::{self, Layer, SQLITE_HEADER};
+use super::inspection::{ContainerInfo, container_names, inspect};
+use super::layer::{self, SQLITE_HEADER, WritableLayer};
 use crate::supervisor::blocking;
-use baton_files::engine::Engine;
+use baton_files::engine::ContainerEngine;
 use baton_files::image::files::absolute;
 pub use copies::directory;
-use copies::{Copied, NewCopy};
+use copies::{CopyOutcome, PendingCopy};
 
 /// Word after `baton shim` that leads here. An older baton fails on it, and does nothing.
 pub const COMMAND: &str = "rescue";
 
 /// Ending of the name under which a stopped container stays if its databases cannot be copied.
-pub(super) const UNSAVED: &str = "-unsaved";
+pub(super) const UNSAVED_SUFFIX: &str = "-unsaved";
 
 /// Endings of the files that hold the last transactions of a database. SQLite makes the file `-shm` anew.
-const JOURNALS: [&str; 2] = ["-wal", "-journal"];
+const JOURNAL_SUFFIXES: [&str; 2] = ["-wal", "-journal"];
 
 /// Least time for an answer of the engine. It exceeds that of the removal, which must not succeed where this has given up.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time for the copy. The unit allows 60 s beyond the stop, and the container must still be set aside after a failure.
 const COPY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Runs the rescue. The arguments are the group, the engine's client, the container, and the seconds for an answer of the engine.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    let words = Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned()));
+    let args = Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned()));
     let run = || {
-        let [group, client, name, seconds] = words.as_slice() else {
+        let [group, client, name, seconds] = args.as_slice() else {
             return Err("wrong arguments".to_owned());
         };
         let group = group.parse::<GroupName>().map_err(|error| error.to_string())?;
         let engine = client.rsplit('/').next().unwrap_or(client).parse()?;
-        let patience = ANSWER_TIMEOUT.max(Duration::from_secs(seconds.parse().unwrap_or(0)));
+        let engine_timeout = ENGINE_TIMEOUT.max(Duration::from_secs(seconds.parse().unwrap_or(0)));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| error.to_string())?;
-        let result = runtime.block_on(rescue(&group, engine, name, patience));
+        let result = runtime.block_on(rescue(&group, engine, name, engine_timeout));
         // A copy that has taken too long must not hold up the exit.
         runtime.shutdown_background();
         result
@@ -63,9 +63,9 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             "baton: the container had a database outside its volumes. Its copy is in {}",
             copy.display()
         ),
-        Err(why) => {
+        Err(reason) => {
             eprintln!(
-                "baton: no full copy was made of databases outside the container's volumes: {why}"
+                "baton: no full copy was made of databases outside the container's volumes: {reason}"
             );
             return ExitCode::FAILURE;
         }
@@ -79,87 +79,90 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 /// The container has databases without a copy, or may have.
 pub(crate) async fn before_removal(
     group: &GroupName,
-    engine: Engine,
+    engine: ContainerEngine,
     name: &str,
 ) -> Result<Option<PathBuf>, String> {
-    rescue(group, engine, name, ANSWER_TIMEOUT).await
+    rescue(group, engine, name, ENGINE_TIMEOUT).await
 }
 
 async fn rescue(
     group: &GroupName,
-    engine: Engine,
+    engine: ContainerEngine,
     name: &str,
-    patience: Duration,
+    engine_timeout: Duration,
 ) -> Result<Option<PathBuf>, String> {
-    let silent = || format!("{engine} does not answer");
-    let found =
-        timeout(patience, inspect(engine, &[name.to_owned()])).await.map_err(|_| silent())?;
+    let unresponsive = || format!("{engine} does not answer");
+    let found = timeout(engine_timeout, inspect(engine, &[name.to_owned()]))
+        .await
+        .map_err(|_| unresponsive())?;
     let Some(container) = found?.pop() else { return Ok(None) };
     let stopped = async {
         // If this fails, the engine exports the files.
-        let layer = Layer::of(engine, &container).await.unwrap_or_default();
+        let layer = WritableLayer::for_container(engine, &container).await.unwrap_or_default();
         // After a failed stop, the removal kills the container. A copy of files in use is better than none.
         (layer, container.state.pid == 0 || engine.stop(&container.id).await.is_ok())
     };
     // A stop may rightly take long, but the socket of a dead Docker takes requests, too.
-    let dies = async {
+    let engine_dies = async {
         loop {
             sleep(Duration::from_secs(5)).await;
-            if timeout(patience, names(engine)).await.is_err() {
+            if timeout(engine_timeout, container_names(engine)).await.is_err() {
                 break;
             }
         }
     };
     let (layer, is_stopped) = tokio::select! {
         stopped = stopped => stopped,
-        () = dies => return Err(silent()),
+        () = engine_dies => return Err(unresponsive()),
     };
-    let copy = NewCopy::begin(&directory(group), name, &container);
+    let copy = PendingCopy::new(&directory(group), name, &container);
     let staging = copy.staging().to_owned();
     let copied = timeout(COPY_TIMEOUT, async {
         match layer {
             Some(layer) => {
-                blocking(move || from_layer(&layer, copy).map_err(|error| error.to_string())).await
+                blocking(move || copy_from_layer(&layer, copy).map_err(|error| error.to_string()))
+                    .await
             }
-            None => from_export(engine, &container, copy).await,
+            None => copy_from_export(engine, &container, copy).await,
         }
     });
-    let why = match copied.await {
-        Ok(Ok(Copied { directory, excess: None })) => return Ok(directory),
-        Ok(Ok(Copied { directory: None, excess: Some(excess) })) => excess.to_string(),
-        Ok(Ok(Copied { directory: Some(others), excess: Some(excess) })) => {
+    let reason = match copied.await {
+        Ok(Ok(CopyOutcome { directory, skip_reason: None })) => return Ok(directory),
+        Ok(Ok(CopyOutcome { directory: None, skip_reason: Some(excess) })) => excess.to_string(),
+        Ok(Ok(CopyOutcome { directory: Some(others), skip_reason: Some(excess) })) => {
             format!("{excess}. The files that fit are in {}", others.display())
         }
-        Ok(Err(why)) => why,
+        Ok(Err(reason)) => reason,
         Err(_) => format!("the copy has taken over {COPY_TIMEOUT:?}"),
     };
     let _ = baton_files::remove::tree(staging);
     if !is_stopped {
-        return Err(why); // under another name, it would keep the port of the service
+        return Err(reason); // under another name, it would keep the port of the service
     }
     // The restart policy of an adopted container would start it at the next boot. Podman refuses this option, and needs none.
     let _ =
-        timeout(ANSWER_TIMEOUT / 2, engine.ask(&["update", "--restart=no", &container.id])).await;
+        timeout(ENGINE_TIMEOUT / 2, engine.query(&["update", "--restart=no", &container.id])).await;
     // The removal goes by the name. An earlier container keeps this one, so that there is one at most.
-    let kept = format!("{name}{UNSAVED}");
+    let unsaved_name = format!("{name}{UNSAVED_SUFFIX}");
     Err(
-        match timeout(ANSWER_TIMEOUT, engine.ask(&["rename", &container.id, &kept]))
+        match timeout(ENGINE_TIMEOUT, engine.query(&["rename", &container.id, &unsaved_name]))
             .await
-            .unwrap_or_else(|_| Err(silent()))
+            .unwrap_or_else(|_| Err(unresponsive()))
         {
             Ok(_) => format!(
-                "{why}. The stopped container stays as {kept}. Take its files with {engine} cp, and then remove it"
+                "{reason}. The stopped container stays as {unsaved_name}. Take its files with {engine} cp, and then remove it"
             ),
-            Err(also) => format!("{why}. The container cannot stay either: {also}"),
+            Err(also) => format!("{reason}. The container cannot stay either: {also}"),
         },
     )
 }
 
 fn journals(database: &Path) -> [PathBuf; 2] {
-    JOURNALS.map(|ending| OsString::from_iter([database.as_os_str(), ending.as_ref()]).into())
+    JOURNAL_SUFFIXES
+        .map(|suffix| OsString::from_iter([database.as_os_str(), suffix.as_ref()]).into())
 }
 
-fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Copied> {
+fn copy_from_layer(layer: &WritableLayer, mut copy: PendingCopy) -> io::Result<CopyOutcome> {
     let mut databases = layer.databases()?;
     databases.sort_by_cached_key(|path| {
         layer.open(path).and_then(|file| file.metadata()).map_or(0, |it| it.len())
@@ -177,36 +180,41 @@ fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Copied> {
 }
 
 /// Takes the databases from an archive of the whole container, which is slow. It is the only way to a stopped one without overlayfs.
-async fn from_export(engine: Engine, container: &Present, copy: NewCopy) -> Result<Copied, String> {
-    let written = layer::written(engine, container).await?;
+async fn copy_from_export(
+    engine: ContainerEngine,
+    container: &ContainerInfo,
+    copy: PendingCopy,
+) -> Result<CopyOutcome, String> {
+    let written = layer::written_paths(engine, container).await?;
     if written.is_empty() {
-        return Ok(Copied { directory: None, excess: None });
+        return Ok(CopyOutcome { directory: None, skip_reason: None });
     }
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
-    let reading =
-        blocking(move || from_archive(archive, &written, copy).map_err(|error| error.to_string()));
-    let question = ["export", &container.id];
-    let (sent, copy) = tokio::join!(engine.send(&question, pipe.into()), reading);
+    let reading = blocking(move || {
+        copy_from_archive(archive, &written, copy).map_err(|error| error.to_string())
+    });
+    let args = ["export", &container.id];
+    let (sent, copy) = tokio::join!(engine.stream_archive(&args, pipe.into()), reading);
     // A failure of the reader closes the pipe, and is the cause if the engine fails, too.
     let copy = copy?;
     sent.and_then(|()| copy.finish().map_err(|error| error.to_string()))
 }
 
-fn from_archive(
+fn copy_from_archive(
     archive: impl Read,
     written: &BTreeSet<PathBuf>,
-    mut copy: NewCopy,
-) -> io::Result<NewCopy> {
-    let (mut archive, mut wanted) = (tar::Archive::new(archive), BTreeSet::new());
+    mut copy: PendingCopy,
+) -> io::Result<PendingCopy> {
+    let (mut archive, mut expected_journals) = (tar::Archive::new(archive), BTreeSet::new());
     // The engines sort the names, so a database comes before its journals.
     for entry in archive.entries()? {
         let mut entry = entry?;
         let (path, size) = (absolute(&entry.path()?), entry.size());
-        if wanted.contains(&path) {
+        if expected_journals.contains(&path) {
             copy.add(&path, size, entry)?;
-        } else if written.contains(&path) && layer::has_header(&mut entry) {
+        } else if written.contains(&path) && layer::has_sqlite_header(&mut entry) {
             copy.add(&path, size, SQLITE_HEADER.chain(entry))?;
-            wanted.extend(journals(&path));
+            expected_journals.extend(journals(&path));
         }
     }
     io::copy(&mut archive.into_inner(), &mut io::sink())?;

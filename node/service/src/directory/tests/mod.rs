@@ -13,14 +13,14 @@ use super::*;
 
 struct Server {
     root: TempDir,
-    directory: Directory,
+    directory: GroupDirectory,
 }
 
 impl Server {
     /// Creates a server whose directory has an old site, with uploads.
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
-        let directory = Directory::new(&root.path().join("shop"), &["public/uploads".into()]);
+        let directory = GroupDirectory::new(&root.path().join("shop"), &["public/uploads".into()]);
         let server = Self { root, directory };
         server.write("shop/index", "v0");
         server.write("shop/public/uploads/cat", "cat");
@@ -37,11 +37,11 @@ impl Server {
         fs::read_to_string(self.root.path().join(path)).ok()
     }
 
-    fn time(&self, path: &str) -> i64 {
+    fn mtime(&self, path: &str) -> i64 {
         self.root.path().join(path).metadata().unwrap().mtime()
     }
 
-    fn show(&self, number: u8, linking: Linking) {
+    fn publish(&self, number: u8, linking: LinkMode) {
         let (version, release) = (format!("v{number}"), ReleaseId([number; 32]));
         let tree = self.root.path().join(&version);
         if !tree.exists() {
@@ -50,9 +50,9 @@ impl Server {
             }
             self.write(&format!("{version}/logo"), "logo");
         }
-        self.directory.show(release, &tree, linking).unwrap();
+        self.directory.publish(release, &tree, linking).unwrap();
         self.directory.delete_old(&tree);
-        assert_eq!(self.directory.shown(), Some(release));
+        assert_eq!(self.directory.current_release(), Some(release));
         for file in ["shop/index", "shop/public/app.css"] {
             assert_eq!(self.read(file).as_ref(), Some(&version), "{file} by {linking:?}");
         }
@@ -62,37 +62,38 @@ impl Server {
 }
 
 #[test]
-fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
-    for linking in [Linking::Whole, Linking::Entries] {
+fn only_changed_files_get_a_newer_mtime_even_in_a_rollback() {
+    for linking in [LinkMode::Whole, LinkMode::Entries] {
         let server = Server::new();
-        let own = server.time("shop/index");
-        server.show(1, linking);
-        let (logo, mut last) = (server.time("shop/logo"), server.time("shop/index"));
+        let own = server.mtime("shop/index");
+        server.publish(1, linking);
+        let (logo, mut last) = (server.mtime("shop/logo"), server.mtime("shop/index"));
         assert!(last > own);
         for number in [2, 1, 3, 2, 1, 2] {
-            server.show(number, linking);
+            server.publish(number, linking);
             assert!(
-                server.time("shop/index") > std::mem::replace(&mut last, server.time("shop/index"))
+                server.mtime("shop/index")
+                    > std::mem::replace(&mut last, server.mtime("shop/index"))
             );
-            assert_eq!(server.time("shop/logo"), logo);
+            assert_eq!(server.mtime("shop/logo"), logo);
         }
         assert!(server.root.path().join("shop/only-v1").symlink_metadata().is_err());
-        assert_eq!(server.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
+        assert_eq!(server.directory.lock().unwrap().list_views().unwrap().len(), VIEWS_KEPT);
     }
 }
 
 #[test]
-fn the_deletion_of_an_old_view_gives_way_to_other_work_and_goes_on_after_it() {
+fn old_view_deletion_yields_to_other_work_and_resumes() {
     let mut server = Server::new();
     // Without the size of the release, a switch makes room first.
     let manifest = Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
-    (1..=4).for_each(|number| server.show(number, Linking::Whole));
+    (1..=4).for_each(|number| server.publish(number, LinkMode::Whole));
     let (directory, tree) = (&server.directory, server.root.path().join("v4"));
-    directory.show(ReleaseId([5; 32]), &tree, Linking::Whole).unwrap();
-    let oldest = directory.views.join(directory.site().unwrap().list().unwrap()[0].name());
+    directory.publish(ReleaseId([5; 32]), &tree, LinkMode::Whole).unwrap();
+    let oldest = directory.views.join(directory.lock().unwrap().list_views().unwrap()[0].name());
     let pause = || std::thread::sleep(std::time::Duration::from_millis(300));
-    directory.draft.interrupt(|| {
+    directory.draft.with_priority(|| {
         directory.delete_old_later(&tree);
         pause();
         assert!(oldest.exists());
@@ -102,7 +103,7 @@ fn the_deletion_of_an_old_view_gives_way_to_other_work_and_goes_on_after_it() {
 }
 
 #[test]
-fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
+fn manifest_hashes_match_file_hashes_and_edits_are_still_archived() {
     let mut server = Server::new();
     let chunks = vec![ChunkRef::from_bytes(b"logo")];
     let kind = EntryKind::File { mode: 0o644, size: 4, chunks };
@@ -110,22 +111,23 @@ fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
     let manifest = Manifest::new(ChunkParams::SMALL, None, entries).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     let inode = || server.root.path().join("shop/logo").metadata().unwrap().ino();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     let first = inode();
-    (2..=6).for_each(|number| server.show(number, Linking::Whole));
+    (2..=6).for_each(|number| server.publish(number, LinkMode::Whole));
     assert_eq!((inode(), server.read("shop.baton-data/edited-2/logo")), (first, None));
-    assert_eq!(server.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
+    assert_eq!(server.directory.lock().unwrap().list_views().unwrap().len(), VIEWS_KEPT);
 
     server.write("shop/logo", "LOGO");
-    server.show(7, Linking::Whole);
+    server.publish(7, LinkMode::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
     assert_eq!(server.read("shop.baton-data/edited-7/logo").unwrap(), "LOGO");
 }
 
 #[test]
-fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files() {
+fn parallel_copy_is_complete_and_shares_only_unedited_files() {
     let mut server = Server::new();
-    let paths = (0..copy::PARALLEL_FROM_ENTRIES).map(|it| format!("d{}/e{}/f{it}", it % 7, it % 3));
+    let paths = (0..copy::PARALLEL_ENTRIES_MIN)
+        .map(|index| format!("d{}/e{}/f{index}", index % 7, index % 3));
     let paths = Vec::from_iter(paths);
     let mut entries = std::collections::BTreeMap::new();
     for path in &paths {
@@ -142,7 +144,7 @@ fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files()
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     let show = |number: u8| {
         let tree = server.root.path().join(format!("v{number}"));
-        server.directory.show(ReleaseId([number; 32]), &tree, Linking::Whole).unwrap();
+        server.directory.publish(ReleaseId([number; 32]), &tree, LinkMode::Whole).unwrap();
     };
     show(1);
     server.write("shop/d0/e0/f0", "D0/E0/F0");
@@ -161,17 +163,17 @@ fn empty_manifest() -> Option<Arc<Manifest>> {
 }
 
 #[test]
-fn a_switch_takes_up_its_draft_and_follows_all_that_has_changed_since() {
-    for linking in [Linking::Whole, Linking::Entries] {
+fn switch_resumes_its_draft_and_applies_later_changes() {
+    for linking in [LinkMode::Whole, LinkMode::Entries] {
         let mut server = Server::new();
         server.directory = server.directory.with_manifest(empty_manifest());
-        server.show(1, linking);
+        server.publish(1, linking);
         for file in ["index", "public/app.css", "withdrawn", "was-a-file"] {
             server.write(&format!("v2/{file}"), "v2");
         }
         server.write("v2/logo", "logo");
         let at = |path: &str| server.root.path().join(path);
-        server.directory.copy_ahead(ReleaseId([2; 32]), &at("v2"), linking).unwrap();
+        server.directory.prepare_draft(ReleaseId([2; 32]), &at("v2"), linking).unwrap();
         assert_eq!(server.read("shop/index").unwrap(), "v1");
         // While it is open, no other file can get its inode.
         let drafted = fs::File::open(at(".shop.baton/new/index")).unwrap();
@@ -182,7 +184,7 @@ fn a_switch_takes_up_its_draft_and_follows_all_that_has_changed_since() {
         fs::File::open(at("shop/logo")).unwrap().set_modified(time).unwrap();
         ["v2/withdrawn", "v2/was-a-file"].iter().for_each(|it| fs::remove_file(at(it)).unwrap());
         server.write("v2/was-a-file/added", "added");
-        server.show(2, linking);
+        server.publish(2, linking);
 
         assert_eq!(at("shop/index").metadata().unwrap().ino(), drafted.metadata().unwrap().ino());
         assert_eq!(server.read("shop/logo").unwrap(), "logo");
@@ -193,28 +195,28 @@ fn a_switch_takes_up_its_draft_and_follows_all_that_has_changed_since() {
 }
 
 #[test]
-fn a_draft_gives_way_to_whoever_waits_for_the_directory() {
+fn draft_yields_to_a_thread_waiting_for_the_lock() {
     let mut server = Server::new();
     server.directory = server.directory.with_manifest(empty_manifest());
-    [2, 1].into_iter().for_each(|number| server.show(number, Linking::Whole));
+    [2, 1].into_iter().for_each(|number| server.publish(number, LinkMode::Whole));
     let (directory, tree) = (&server.directory, server.root.path().join("v2"));
     directory
         .draft
-        .interrupt(|| directory.copy_ahead(ReleaseId([2; 32]), &tree, Linking::Whole))
+        .with_priority(|| directory.prepare_draft(ReleaseId([2; 32]), &tree, LinkMode::Whole))
         .unwrap();
     assert_eq!(server.root.path().join(".shop.baton/new").read_dir().unwrap().count(), 0);
-    server.show(2, Linking::Whole);
+    server.publish(2, LinkMode::Whole);
 }
 
 #[test]
-fn nothing_that_was_in_the_directory_is_lost_when_the_kind_of_release_changes() {
+fn changing_the_link_mode_loses_no_file() {
     let server = Server::new();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     server.write("shop/public/uploads/dog", "dog");
-    server.directory.give_back().unwrap();
-    server.show(2, Linking::Entries);
+    server.directory.undo_link().unwrap();
+    server.publish(2, LinkMode::Entries);
     assert_eq!(server.read("shop.baton-data/before-1/index").unwrap(), "v0");
-    server.show(3, Linking::Whole);
+    server.publish(3, LinkMode::Whole);
     assert_eq!(server.read("shop/public/uploads/dog").unwrap(), "dog");
 }
 
@@ -223,8 +225,8 @@ fn the_mode_of_the_directory_limits_who_reads_the_release() {
     let server = Server::new();
     let shop = server.root.path().join("shop");
     fs::set_permissions(&shop, fs::Permissions::from_mode(0o770)).unwrap();
-    server.show(1, Linking::Whole);
-    server.show(2, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
+    server.publish(2, LinkMode::Whole);
     assert_eq!(shop.metadata().unwrap().mode() & 0o777, 0o750);
 }
 
@@ -233,76 +235,78 @@ fn the_link_of_another_tool_is_taken_over_and_its_files_stay() {
     let server = Server::new();
     fs::rename(server.root.path().join("shop"), server.root.path().join("release-7")).unwrap();
     symlink("release-7", server.root.path().join("shop")).unwrap();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     assert_eq!(server.read("release-7/index").unwrap(), "v0");
 }
 
 #[test]
-fn a_deleted_link_and_an_interrupted_switch_are_mended_and_a_replaced_link_is_refused() {
+fn switch_repairs_deleted_link_and_crash_but_rejects_replaced_link() {
     let server = Server::new();
     let (shop, views) = (server.root.path().join("shop"), &server.directory.views);
     server.write(".shop.baton/new/half", "");
     fs::set_permissions(views, fs::Permissions::from_mode(0o755)).unwrap();
-    symlink(views.join(CURRENT), views.join(OWN)).unwrap();
-    server.show(1, Linking::Whole);
+    symlink(views.join(CURRENT), views.join(LOCAL_FILES)).unwrap();
+    server.publish(1, LinkMode::Whole);
     fs::remove_file(&shop).unwrap();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     fs::remove_file(&shop).unwrap();
     server.write("shop/index", "by hand");
     let tree = server.root.path().join("v1");
-    let refusal = server.directory.show(ReleaseId([1; 32]), &tree, Linking::Whole).unwrap_err();
-    assert!(refusal.to_string().contains("move one of the two away"), "{refusal}");
+    let error = server.directory.publish(ReleaseId([1; 32]), &tree, LinkMode::Whole).unwrap_err();
+    assert!(error.to_string().contains("move one of the two away"), "{error}");
 }
 
 #[test]
-fn a_link_in_the_place_of_the_views_is_not_followed() {
+fn symlink_at_the_views_directory_is_not_followed() {
     let server = Server::new();
     server.write("elsewhere/new/precious", "");
     symlink("elsewhere", &server.directory.views).unwrap();
     let tree = server.root.path().join("shop");
-    assert!(server.directory.show(ReleaseId([1; 32]), &tree, Linking::Whole).is_err());
+    assert!(server.directory.publish(ReleaseId([1; 32]), &tree, LinkMode::Whole).is_err());
     assert!(server.read("elsewhere/new/precious").is_some());
 }
 
 #[test]
-fn a_path_that_has_left_persist_stays_while_its_release_is_in_service() {
+fn path_removed_from_persist_stays_while_its_release_is_current() {
     let server = Server::new();
-    server.show(1, Linking::Entries);
+    server.publish(1, LinkMode::Entries);
     for persist in [vec![], vec!["public/uploads/new".into()]] {
-        Directory::new(&server.directory.path, &persist).link(Linking::Entries).unwrap();
+        GroupDirectory::new(&server.directory.path, &persist)
+            .ensure_links(LinkMode::Entries)
+            .unwrap();
         assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
     }
 }
 
 #[test]
-fn a_new_path_of_persist_takes_no_file_from_the_release_in_service() {
+fn new_persist_path_hides_no_file_of_the_current_release() {
     let mut server = Server::new();
     server.write("v1/docs/manual", "manual");
     server.write("v1/index", "v1");
     let (release, tree) = (ReleaseId([1; 32]), server.root.path().join("v1"));
     let empty = Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap();
-    for linking in [Linking::Entries, Linking::Whole] {
-        server.directory.show(release, &tree, linking).unwrap();
+    for linking in [LinkMode::Entries, LinkMode::Whole] {
+        server.directory.publish(release, &tree, linking).unwrap();
         server.directory.persist.push(format!("docs/{linking:?}").into());
-        persist::provide(&server.directory, &tree, &empty, None).unwrap();
+        persist::create_missing(&server.directory, &tree, &empty, None).unwrap();
         assert_eq!(server.read("shop/docs/manual").unwrap(), "manual");
     }
     // Without the link, the server's own files are still found, and no second directory is made.
     fs::remove_file(&server.directory.path).unwrap();
-    persist::provide(&server.directory, &tree, &empty, None).unwrap();
-    server.directory.show(release, &tree, Linking::Whole).unwrap();
+    persist::create_missing(&server.directory, &tree, &empty, None).unwrap();
+    server.directory.publish(release, &tree, LinkMode::Whole).unwrap();
     assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
 }
 
 #[test]
-fn a_removed_group_leaves_the_directory_with_its_own_files() {
-    for linking in [Linking::Whole, Linking::Entries] {
+fn removing_a_group_restores_the_original_files() {
+    for linking in [LinkMode::Whole, LinkMode::Entries] {
         let server = Server::new();
         server.write("shop/public/app.css", "v0");
-        server.show(1, linking);
-        server.show(2, linking);
+        server.publish(1, linking);
+        server.publish(2, linking);
         for _ in 0..2 {
-            server.directory.vacate(None).unwrap();
+            server.directory.restore_original(None).unwrap();
             assert_eq!(server.read("shop/index").unwrap(), "v0");
             assert_eq!(server.read("shop/public/app.css").unwrap(), "v0");
             assert_eq!(server.read("shop/public/uploads/cat").unwrap(), "cat");
@@ -317,14 +321,14 @@ fn is_root() -> bool {
 }
 
 #[test]
-fn users_files_have_a_plain_home_that_outlives_the_views() {
+fn user_data_directory_outlives_the_views() {
     let server = Server::new();
     server.write("shared/font", "font");
     symlink("../../../shared", server.root.path().join("shop/public/uploads/shared")).unwrap();
     symlink("../shared", server.root.path().join("shop/fonts")).unwrap();
     let mut server = server;
     server.directory.persist.push("fonts".into());
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     let notes = server.directory.notes.take().join("\n");
     assert!(
         notes.contains("before-1: index") && notes.contains("Let your backups follow"),
@@ -335,31 +339,31 @@ fn users_files_have_a_plain_home_that_outlives_the_views() {
     assert_eq!(server.read(".shop.baton/own/public/uploads/cat").unwrap(), "cat");
     assert_eq!(server.read("shop.baton-data/files/index"), None);
     fs::remove_dir_all(&server.directory.views).unwrap();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     assert_eq!(server.read("shop/fonts/font").unwrap(), "font");
 
     // A new server has the home from a backup, and an empty directory.
     fs::remove_dir_all(&server.directory.views).unwrap();
     fs::remove_file(&server.directory.path).unwrap();
     fs::create_dir(&server.directory.path).unwrap();
-    server.show(2, Linking::Whole);
+    server.publish(2, LinkMode::Whole);
 }
 
 #[test]
-fn what_was_written_into_a_view_is_named_once_and_kept() {
-    for linking in [Linking::Whole, Linking::Entries] {
+fn edits_in_a_view_are_archived_and_reported_once() {
+    for linking in [LinkMode::Whole, LinkMode::Entries] {
         let server = Server::new();
         server.write("shop/logo", "logo");
-        server.show(1, linking);
-        server.show(2, linking);
+        server.publish(1, linking);
+        server.publish(2, linking);
         server.write("shop/logo", "new logo");
         server.write("shop/public/app.css", "red");
         server.directory.notes.take();
-        server.show(3, linking);
+        server.publish(3, linking);
         let notes = server.directory.notes.take();
         assert!(notes.iter().all(|it| it.contains("edited-3")), "{notes:?}");
         assert!(notes.iter().any(|it| it.ends_with("logo, public/app.css")), "{notes:?}");
-        (4..9).for_each(|number| server.show(number, linking));
+        (4..9).for_each(|number| server.publish(number, linking));
         assert_eq!(server.directory.notes.take(), [""; 0]);
         assert_eq!(server.read("shop/logo").unwrap(), "logo");
         assert_eq!(server.read("shop.baton-data/edited-3/logo").unwrap(), "new logo");
@@ -368,14 +372,14 @@ fn what_was_written_into_a_view_is_named_once_and_kept() {
 }
 
 #[test]
-fn a_file_that_has_replaced_a_link_of_persist_stays_in_service() {
+fn file_that_replaced_a_persist_link_stays_in_service() {
     let mut server = Server::new();
     server.write("shop/.env", "first");
     server.directory.persist.push(".env".into());
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     fs::remove_file(server.directory.path.join(".env")).unwrap();
     server.write("shop/.env", "second");
-    server.show(2, Linking::Whole);
+    server.publish(2, LinkMode::Whole);
     assert_eq!(server.read("shop/.env").unwrap(), "second");
     assert_eq!(server.read("shop.baton-data/edited-2/.env").unwrap(), "first");
 }
@@ -383,10 +387,10 @@ fn a_file_that_has_replaced_a_link_of_persist_stays_in_service() {
 #[test]
 fn a_new_mode_of_the_directory_outlives_each_switch_and_protects_the_data() {
     let server = Server::new();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     fs::set_permissions(&server.directory.path, fs::Permissions::from_mode(0o2770)).unwrap();
-    server.show(2, Linking::Whole);
-    server.show(1, Linking::Whole);
+    server.publish(2, LinkMode::Whole);
+    server.publish(1, LinkMode::Whole);
     for path in ["shop", "shop.baton-data/files"] {
         assert_eq!(server.root.path().join(path).metadata().unwrap().mode() & 0o7777, 0o2770);
     }
@@ -407,14 +411,14 @@ fn the_link_of_another_user_leads_only_to_what_that_user_owns() {
         server.root.path().join("v1"),
         Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap(),
     );
-    let refusal = persist::provide(&server.directory, &tree, &empty, None).unwrap_err();
-    assert!(refusal.contains("shop is a link of another user"), "{refusal}");
-    for linking in [Linking::Entries, Linking::Whole] {
-        assert!(server.directory.show(ReleaseId([1; 32]), &tree, linking).is_err());
+    let error = persist::create_missing(&server.directory, &tree, &empty, None).unwrap_err();
+    assert!(error.contains("shop is a link of another user"), "{error}");
+    for linking in [LinkMode::Entries, LinkMode::Whole] {
+        assert!(server.directory.publish(ReleaseId([1; 32]), &tree, linking).is_err());
     }
     assert_eq!(server.read("other/index").unwrap(), "v0");
     lchown(&other, Some(1234), None).unwrap();
-    server.directory.show(ReleaseId([1; 32]), &tree, Linking::Entries).unwrap();
+    server.directory.publish(ReleaseId([1; 32]), &tree, LinkMode::Entries).unwrap();
     assert_eq!(server.read("shop/index").unwrap(), "v1");
 }
 
@@ -429,16 +433,16 @@ fn a_database_moves_with_its_journal_once_no_process_has_it_open() {
     drop(open);
     // A process that another test starts has the file open until its exec.
     assert!((0..1000).any(|_| server.directory.separate_databases(None).unwrap().is_empty()));
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     let real = server.directory.path.join("db.sqlite3").canonicalize().unwrap();
     assert_eq!(real, server.root.path().join("shop.baton-data/files/db.sqlite3.d/db.sqlite3"));
     assert_eq!(fs::read_to_string(real.with_extension("sqlite3-wal")).unwrap(), "last writes");
 }
 
 #[test]
-fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_corrupt() {
+fn switch_skips_unchanged_files_until_scrub_finds_corruption() {
     let server = Server::new();
-    server.show(1, Linking::Whole);
+    server.publish(1, LinkMode::Whole);
     let logo = server.root.path().join("shop/logo");
     let edit = |text| {
         std::thread::sleep(std::time::Duration::from_millis(20));
@@ -447,20 +451,20 @@ fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_co
     };
     // After a fault of the disk, the file still has the state in which it was hashed.
     edit("rot!");
-    let cache = server.directory.site().unwrap().hashes.cache;
+    let cache = server.directory.lock().unwrap().hashes.cache;
     cache.read((&logo.metadata().unwrap()).into(), || Ok(blake3::hash(b"logo"))).unwrap();
-    (2..=7).for_each(|number| server.show(number, Linking::Whole));
+    (2..=7).for_each(|number| server.publish(number, LinkMode::Whole));
     assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
     let differences = server.directory.scrub(&mut |_| {}).unwrap();
     assert_eq!(differences.first_remaining(), Some(logo.clone()));
-    server.show(8, Linking::Whole);
+    server.publish(8, LinkMode::Whole);
     assert_eq!(differences.first_remaining(), None);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
 
     edit("logo");
     assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), None);
     edit("mine");
-    server.show(9, Linking::Whole);
+    server.publish(9, LinkMode::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
     assert_eq!(server.read("shop.baton-data/edited-9/logo").unwrap(), "mine");
 

@@ -22,7 +22,7 @@ const PATHS: [&str; 9] = [
 ];
 
 /// Paths that come into `persist`, and leave it.
-const KEPT: [&str; 5] = ["public/uploads", ".env", "db.sqlite3", "docs", "cache/a"];
+const PERSIST_PATHS: [&str; 5] = ["public/uploads", ".env", "db.sqlite3", "docs", "cache/a"];
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -38,7 +38,7 @@ enum Step {
     Replace(&'static str),
     Move(&'static str, &'static str),
     Chmod(&'static str, u32),
-    CopyAhead(u8, Option<Fault>),
+    PrepareDraft(u8, Option<Fault>),
     Unadopt(Option<Fault>),
     RemoveGroup(Option<Fault>),
 }
@@ -47,15 +47,15 @@ fn step() -> impl Strategy<Value = Step> {
     let path = || prop::sample::select(&PATHS[..]);
     let fault = || {
         prop::option::of(prop_oneof![
-            (0..70_u32).prop_map(Fault::Full),
+            (0..70_u32).prop_map(Fault::DiskFull),
             (0..70_u32).prop_map(Fault::Kill)
         ])
     };
     prop_oneof![
         12 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::Deploy(release, fault)),
-        8 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::CopyAhead(release, fault)),
+        8 => (1..4_u8, fault()).prop_map(|(release, fault)| Step::PrepareDraft(release, fault)),
         1 => Just(Step::ChangeKind),
-        2 => prop::sample::select(&KEPT[..]).prop_map(Step::Persist),
+        2 => prop::sample::select(&PERSIST_PATHS[..]).prop_map(Step::Persist),
         1 => fault().prop_map(Step::Restart),
         4 => path().prop_map(Step::Append),
         4 => path().prop_map(Step::Replace),
@@ -67,20 +67,20 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Run {
+struct Scenario {
     root: TempDir,
-    directory: Directory,
-    linking: Linking,
+    directory: GroupDirectory,
+    linking: LinkMode,
     /// Lines that users have written. Each is different.
     written: Vec<String>,
 }
 
-impl Run {
+impl Scenario {
     /// Begins with a site that runs, and has a file at each path.
-    fn new(linking: Linking) -> Self {
+    fn new(linking: LinkMode) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let persist = KEPT.map(PathBuf::from);
-        let directory = Directory::new(&root.path().join("www/shop"), &persist[..3]);
+        let persist = PERSIST_PATHS.map(PathBuf::from);
+        let directory = GroupDirectory::new(&root.path().join("www/shop"), &persist[..3]);
         let mut run = Self { root, directory, linking, written: Vec::new() };
         for (number, path) in
             (1..4).flat_map(|number| PATHS[..4].iter().map(move |it| (number, it)))
@@ -93,7 +93,7 @@ impl Run {
             )
             .unwrap();
         }
-        PATHS.iter().for_each(|path| run.take(&Step::Append(path)));
+        PATHS.iter().for_each(|path| run.apply(&Step::Append(path)));
         run
     }
 
@@ -105,22 +105,22 @@ impl Run {
     fn deploy(&self, number: u8) -> Result<(), String> {
         let (directory, release, tree) =
             (&self.directory, ReleaseId([number; 32]), self.tree(number));
-        directory.check(release, &tree, self.linking).map_err(directory.failed())?;
-        if self.linking == Linking::Entries {
-            directory.give_back().map_err(directory.failed())?;
+        directory.check(release, &tree, self.linking).map_err(directory.error_context())?;
+        if self.linking == LinkMode::Entries {
+            directory.undo_link().map_err(directory.error_context())?;
         }
-        persist::provide(
+        persist::create_missing(
             directory,
             &tree,
             &Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap(),
             None,
         )?;
-        directory.show(release, &tree, self.linking).map_err(directory.failed())?;
+        directory.publish(release, &tree, self.linking).map_err(directory.error_context())?;
         directory.delete_old(&tree);
         directory.separate_databases(None).map(drop)
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         let (directory, line) = (&self.directory, format!("written {}\n", self.written.len()));
         let at = |path: &str| directory.path.join(path);
         let make_parent = |path: &str| fs::create_dir_all(at(path).parent().unwrap());
@@ -138,16 +138,16 @@ impl Run {
         };
         match *step {
             Step::Deploy(number, fault) => {
-                let (done, has_struck) = faults::with(fault, || self.deploy(number));
-                if !has_struck {
+                let (done, was_triggered) = faults::with_fault(fault, || self.deploy(number));
+                if !was_triggered {
                     done.unwrap();
                     assert_eq!(fs::read_to_string(at("index")).unwrap(), format!("v{number}\n"));
                 }
             }
-            Step::CopyAhead(number, fault) if directory.has_views() => {
+            Step::PrepareDraft(number, fault) if directory.has_views() => {
                 let (before, tree) = (fs::read(at("index")).ok(), self.tree(number));
-                let _ = faults::with(fault, || {
-                    directory.clone().with_manifest(empty_manifest()).copy_ahead(
+                let _ = faults::with_fault(fault, || {
+                    directory.clone().with_manifest(empty_manifest()).prepare_draft(
                         ReleaseId([number; 32]),
                         &tree,
                         self.linking,
@@ -156,18 +156,18 @@ impl Run {
                 assert_eq!(fs::read(at("index")).ok(), before);
             }
             Step::Restart(fault)
-                if directory.shown().is_some()
-                    && directory.is_link() == (self.linking == Linking::Whole) =>
+                if directory.current_release().is_some()
+                    && directory.is_link() == (self.linking == LinkMode::Whole) =>
             {
-                let _ = faults::with(fault, || directory.link(self.linking));
+                let _ = faults::with_fault(fault, || directory.ensure_links(self.linking));
             }
             Step::Unadopt(fault) if directory.is_link() => {
-                let _ = faults::with(fault, || {
+                let _ = faults::with_fault(fault, || {
                     directory.make_plain().and_then(|()| directory.delete_views(&self.tree(1)))
                 });
             }
             Step::RemoveGroup(fault) => {
-                drop(faults::with(fault, || directory.vacate(Some(&self.tree(1)))))
+                drop(faults::with_fault(fault, || directory.restore_original(Some(&self.tree(1)))))
             }
             Step::Move(from, to)
                 if at(to).symlink_metadata().is_err()
@@ -179,11 +179,11 @@ impl Run {
             Step::Chmod(path, mode) => {
                 drop(fs::set_permissions(at(path), fs::Permissions::from_mode(mode)))
             }
-            Step::ChangeKind if self.linking == Linking::Whole => self.linking = Linking::Entries,
-            Step::ChangeKind => self.linking = Linking::Whole,
+            Step::ChangeKind if self.linking == LinkMode::Whole => self.linking = LinkMode::Entries,
+            Step::ChangeKind => self.linking = LinkMode::Whole,
             Step::Persist(path) => {
                 match directory.persist.iter().position(|it| it == Path::new(path)) {
-                    Some(place) => drop(self.directory.persist.remove(place)),
+                    Some(index) => drop(self.directory.persist.remove(index)),
                     None => self.directory.persist.push(path.into()),
                 }
             }
@@ -195,12 +195,12 @@ impl Run {
     /// Asserts that each line of the users is in a file below these paths.
     #[track_caller]
     fn assert_all_in(&self, paths: &[&Path]) {
-        let (mut open, mut found) =
+        let (mut pending, mut found) =
             (Vec::from_iter(paths.iter().map(|it| it.to_path_buf())), BTreeSet::new());
-        while let Some(path) = open.pop() {
+        while let Some(path) = pending.pop() {
             match path.symlink_metadata() {
                 Ok(it) if it.is_dir() => {
-                    open.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()))
+                    pending.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()))
                 }
                 Ok(it) if it.is_file() => {
                     found.extend(fs::read_to_string(path).unwrap().lines().map(str::to_owned))
@@ -215,10 +215,10 @@ impl Run {
     /// Deploys until all earlier views are gone. Then all data must be where a backup looks.
     fn finish(mut self) {
         for number in [1, 2, 3, 1, 2] {
-            self.take(&Step::Deploy(number, None));
+            self.apply(&Step::Deploy(number, None));
         }
-        assert_eq!(self.directory.site().unwrap().list().unwrap().len(), VIEWS_KEPT);
-        self.assert_all_in(&[&self.directory.path, &self.directory.home]);
+        assert_eq!(self.directory.lock().unwrap().list_views().unwrap().len(), VIEWS_KEPT);
+        self.assert_all_in(&[&self.directory.path, &self.directory.user_data]);
     }
 }
 
@@ -227,9 +227,9 @@ proptest! {
 
     #[test]
     fn no_byte_that_a_user_has_written_is_lost(is_files: bool, steps in prop::collection::vec(step(), 1..25)) {
-        let mut run = Run::new(if is_files { Linking::Whole } else { Linking::Entries });
+        let mut run = Scenario::new(if is_files { LinkMode::Whole } else { LinkMode::Entries });
         for step in &steps {
-            run.take(step);
+            run.apply(step);
             run.assert_all_in(&[&run.root.path().join("www")]);
         }
         run.finish();
@@ -238,22 +238,22 @@ proptest! {
 
 /// The first deployment moves the uploads into the home, and the database into its directory.
 #[test]
-fn the_data_stays_in_service_whichever_step_of_its_move_fails() {
-    for fault in [Fault::Full, Fault::Kill] {
+fn data_stays_available_whichever_step_of_its_move_fails() {
+    for fault in [Fault::DiskFull, Fault::Kill] {
         for steps in 0.. {
-            let run = Run::new(Linking::Whole);
+            let run = Scenario::new(LinkMode::Whole);
             let served = || {
                 ["public/uploads/cat", ".env", "db.sqlite3"]
-                    .map(|it| fs::read_to_string(run.directory.path.join(it)).ok())
+                    .map(|path| fs::read_to_string(run.directory.path.join(path)).ok())
             };
             let before = served();
-            let (_, has_struck) = faults::with(Some(fault(steps)), || run.deploy(1));
+            let (_, was_triggered) = faults::with_fault(Some(fault(steps)), || run.deploy(1));
             assert_eq!(served(), before, "{:?}", fault(steps));
             run.deploy(1).unwrap();
             assert_eq!(served(), before, "{:?}", fault(steps));
-            assert!(run.directory.home.join("files/db.sqlite3.d/db.sqlite3").is_file());
-            run.assert_all_in(&[&run.directory.home]);
-            if !has_struck {
+            assert!(run.directory.user_data.join("files/db.sqlite3.d/db.sqlite3").is_file());
+            run.assert_all_in(&[&run.directory.user_data]);
+            if !was_triggered {
                 assert!(steps > 20, "the move has only {steps} steps");
                 break;
             }
@@ -262,13 +262,13 @@ fn the_data_stays_in_service_whichever_step_of_its_move_fails() {
 }
 
 #[test]
-fn the_way_back_needs_no_room_for_a_copy() {
-    let mut run = Run::new(Linking::Whole);
-    [1, 2].iter().for_each(|number| run.take(&Step::Deploy(*number, None)));
+fn rollback_works_on_a_full_disk() {
+    let mut run = Scenario::new(LinkMode::Whole);
+    [1, 2].iter().for_each(|number| run.apply(&Step::Deploy(*number, None)));
     let index = run.directory.path.join("index");
     let before = index.metadata().unwrap().mtime();
-    faults::with(Some(Fault::Full(0)), || {
-        run.directory.show(ReleaseId([1; 32]), &run.tree(1), Linking::Whole)
+    faults::with_fault(Some(Fault::DiskFull(0)), || {
+        run.directory.publish(ReleaseId([1; 32]), &run.tree(1), LinkMode::Whole)
     })
     .0
     .unwrap();

@@ -7,19 +7,19 @@ use baton_spec::service::ProcessSpec;
 
 use super::UnitSupervisor;
 use crate::container::Container;
-use crate::kind::Stop;
+use crate::kind::StopSettingsSource;
 use crate::launch::Launch;
-use crate::settings::SETTINGS_FILE;
+use crate::settings_hashes::SETTINGS_FILE;
 use crate::systemd::{SystemdError, container, stop, unit_file};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
 /// Name of the file with the environment variables of a release.
-pub(super) const VARIABLES: &str = "variables";
+pub(super) const VARIABLES_FILE: &str = "variables";
 
 /// Process of a release that has a unit: the service, or a worker.
-pub(super) struct Process<'a> {
+pub(super) struct UnitProcess<'a> {
     pub(super) unit: &'a UnitConfig,
     pub(super) run: &'a ProcessSpec,
     pub(super) container: Option<&'a Container>,
@@ -37,84 +37,86 @@ impl UnitSupervisor {
             );
         }
         let unit = &self.unit.clone();
-        let process = Process {
+        let process = UnitProcess {
             unit,
             run: &launch.spec.run,
             container: launch.container.as_ref(),
-            variables: VARIABLES,
+            variables: VARIABLES_FILE,
         };
         let text = self.with_socket(self.unit_text(&launch, &process)?);
-        let text = self.with_old_stop(unit, text).await?;
-        self.put_unit(&text).map_err(failed_at(&unit_file::path(unit)))
+        let text = self.with_old_stop_lines(unit, text).await?;
+        self.put_unit(&text).map_err(error_at(&unit_file::path(unit)))
     }
 
     /// Adds the lines with which a unit stops its present process to its next text, if that process has other settings.
-    pub(super) async fn with_old_stop(
+    pub(super) async fn with_old_stop_lines(
         &mut self,
         unit: &UnitConfig,
         text: String,
     ) -> Result<String, String> {
-        let Ok(present) = std::fs::read_to_string(unit_file::path(unit)) else { return Ok(text) };
+        let Ok(current) = std::fs::read_to_string(unit_file::path(unit)) else { return Ok(text) };
         let state = self.systemd.state(&unit.name).await.map_err(|it| it.to_string())?;
-        let Some(invocation) = state.living_start() else { return Ok(text) };
-        let lines = stop::for_old_process(&present, invocation, &text);
-        self.has_old_stop |= !lines.is_empty();
+        let Some(invocation) = state.live_invocation() else { return Ok(text) };
+        let lines = stop::for_old_process(&current, invocation, &text);
+        self.has_old_stop_lines |= !lines.is_empty();
         Ok(text + &lines)
     }
 
     /// Removes these lines from each unit whose old process has ended.
-    pub(super) async fn drop_old_stops(&mut self) -> Result<(), SystemdError> {
-        if !self.has_old_stop || self.launcher.kind.stop() == Stop::AsUnit {
+    pub(super) async fn remove_old_stop_lines(&mut self) -> Result<(), SystemdError> {
+        if !self.has_old_stop_lines
+            || self.launcher.kind.stop_settings_source() == StopSettingsSource::Unit
+        {
             return Ok(());
         }
-        let mut is_left = false;
-        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+        let mut any_remain = false;
+        for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             let path = unit_file::path(&unit);
             let text = std::fs::read_to_string(&path).unwrap_or_default();
             if !stop::has_old_process(&text) {
                 continue;
             }
             let state = self.systemd.state(&unit.name).await?;
-            let Some(own) = stop::without_old_process(&text, state.living_start()) else {
-                is_left = true;
+            let Some(stripped) = stop::without_old_process(&text, state.live_invocation()) else {
+                any_remain = true;
                 continue;
             };
-            unit_file::put(&unit, own).map_err(|error| SystemdError::File(path, error))?;
+            unit_file::install(&unit, stripped).map_err(|error| SystemdError::File(path, error))?;
             self.systemd.reload().await?;
         }
-        self.has_old_stop = is_left;
+        self.has_old_stop_lines = any_remain;
         Ok(())
     }
 
     /// Writes the unit file that watches an adopted container. Returns whether it has changed.
-    pub(super) fn watch_container(&self) -> Result<bool, String> {
+    pub(super) fn write_watcher_unit(&self) -> Result<bool, String> {
         let config = self.launcher.config.container.as_ref();
         let Some((engine, name)) = config.and_then(|it| Some((it.engine, it.name.as_ref()?)))
         else {
             return Ok(false);
         };
-        let text = container::watcher_text(&self.unit, engine, name, &self.data_dir)?;
-        self.put_unit(&text).map_err(failed_at(&unit_file::path(&self.unit)))
+        let text = container::render_watcher(&self.unit, engine, name, &self.data_dir)?;
+        self.put_unit(&text).map_err(error_at(&unit_file::path(&self.unit)))
     }
 
     /// Writes the variables of a process, and returns the text of its unit.
     pub(super) fn unit_text(
         &self,
         launch: &Launch,
-        process: &Process<'_>,
+        process: &UnitProcess<'_>,
     ) -> Result<String, String> {
-        let Process { unit, run, container, variables } = *process;
+        let UnitProcess { unit, run, container, variables } = *process;
         if container.is_none() {
-            unit_file::check(unit, run)?;
+            unit_file::check_privileges(unit, run)?;
         }
         let variables = &self.variables_file(launch, variables);
         self.write_variables(launch, run, variables)?;
         let title = format!("{} {}", self.launcher.group, launch.version);
-        let program = unit_file::Program {
+        let program = unit_file::UnitSpec {
             title,
-            tree: &self.launcher.mountable(launch)?,
+            tree: &self.launcher.mountable_tree(launch)?,
             writable: self.launcher.writable_mounts(launch),
-            carried: self.launcher.carried_lines(unit)?,
+            inherited: self.launcher.inherited_lines(unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run,
             user: &self.launcher.user().unwrap_or_default(),
@@ -122,25 +124,28 @@ impl UnitSupervisor {
             data_dir: &self.data_dir,
             variables,
         };
-        let before =
-            if *unit == self.unit { self.launcher.stale_deletion(launch) } else { String::new() };
+        let before = if *unit == self.unit {
+            self.launcher.stale_cleanup_lines(launch)
+        } else {
+            String::new()
+        };
         match container {
             Some(container) => container::with_rescue(
-                &container::text(unit, &program, container),
+                &container::render(unit, &program, container),
                 &self.launcher.group,
             ),
-            None => Ok(unit_file::text(unit, &program, &before)),
+            None => Ok(unit_file::render(unit, &program, &before)),
         }
     }
 
     /// Lets the containers that an older baton has started keep their databases, too. That restarts nothing.
-    pub(super) async fn add_rescue(&mut self) -> Result<(), String> {
-        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+    pub(super) async fn add_rescue_hook(&mut self) -> Result<(), String> {
+        for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             let path = unit_file::path(&unit);
-            let present = std::fs::read_to_string(&path).unwrap_or_default();
-            let text = container::with_rescue(&present, &self.launcher.group)?;
-            if container::is_in_unit(&present) && text != present {
-                unit_file::put(&unit, &text).map_err(failed_at(&path))?;
+            let current = std::fs::read_to_string(&path).unwrap_or_default();
+            let text = container::with_rescue(&current, &self.launcher.group)?;
+            if container::is_container_unit(&current) && text != current {
+                unit_file::install(&unit, &text).map_err(error_at(&path))?;
                 self.systemd.reload().await.map_err(|error| error.to_string())?;
             }
         }
@@ -175,9 +180,9 @@ impl UnitSupervisor {
             .chain(proxies.iter().map(|(name, value)| (name.as_str(), value.as_str())))
             .chain(run.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let text = match launch.container {
-            Some(_) => container::variables(all),
-            None if self.launcher.config.converted.is_some() => unit_file::variables(all),
-            None => unit_file::variables([("LANG", "C.UTF-8")].into_iter().chain(all)),
+            Some(_) => container::render_env_file(all),
+            None if self.launcher.config.converted.is_some() => unit_file::render_env_file(all),
+            None => unit_file::render_env_file([("LANG", "C.UTF-8")].into_iter().chain(all)),
         };
         self.write_private(file, &text)
     }
@@ -189,46 +194,49 @@ impl UnitSupervisor {
         launch: Option<&Launch>,
         name: &str,
     ) -> Result<UnitConfig, String> {
-        let variables = launch.into_iter().flat_map(|it| self.launcher.group_variables(&it.given));
+        let variables =
+            launch.into_iter().flat_map(|it| self.launcher.group_variables(&it.revision));
         let (text, mut unit) = (
-            unit_file::variables(variables.map(|(name, value)| (name.as_str(), value))),
+            unit_file::render_env_file(variables.map(|(name, value)| (name.as_str(), value))),
             unit.clone(),
         );
         if !text.is_empty() {
             let file = self.dir.join(format!("group-{name}"));
             self.write_private(&file, &text)?;
-            unit.environment.of_group = Some(file);
+            unit.environment.group_file = Some(file);
         }
         Ok(unit)
     }
 
     /// Writes a file that other users must not read.
     fn write_private(&self, file: &Path, text: &str) -> Result<(), String> {
-        Access::Private.directory(&self.dir).map_err(failed_at(&self.dir))?;
-        Access::Private.restrict_directory(&self.dir).map_err(failed_at(&self.dir))?;
+        FileAccess::Private.ensure_directory(&self.dir).map_err(error_at(&self.dir))?;
+        FileAccess::Private.restrict_directory(&self.dir).map_err(error_at(&self.dir))?;
         write_atomically(file, text.as_bytes()).map_err(|error| error.to_string())
     }
 
     /// Stops a unit whose next file would not know the present container, for example after a change of the engine.
-    pub(super) async fn stop_other_container(
+    pub(super) async fn stop_if_container_changes(
         &mut self,
         unit: &UnitConfig,
         next: Option<&Container>,
     ) -> Result<(), String> {
-        let present = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
-        let is_known = next.is_some_and(|next| present.contains(&container::removal(next)));
-        if self.launcher.kind.stop() == Stop::AsUnit || is_known || !container::is_in_unit(&present)
+        let current = std::fs::read_to_string(unit_file::path(unit)).unwrap_or_default();
+        let is_known = next.is_some_and(|next| current.contains(&container::removal_command(next)));
+        if self.launcher.kind.stop_settings_source() == StopSettingsSource::Unit
+            || is_known
+            || !container::is_container_unit(&current)
         {
             return Ok(());
         }
         // With this file, the next daemon would think that a person has stopped the service.
         if *unit == self.unit {
-            self.remove(SETTINGS_FILE).map_err(|error| error.to_string())?;
+            self.remove_state_file(SETTINGS_FILE).map_err(|error| error.to_string())?;
         }
         self.systemd.stop(&unit.name).await.map_err(|error| error.to_string())
     }
 }
 
-pub(super) fn failed_at(path: &Path) -> impl Fn(std::io::Error) -> String {
+pub(super) fn error_at(path: &Path) -> impl Fn(std::io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }

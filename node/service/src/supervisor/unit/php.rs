@@ -7,21 +7,21 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::UnitSupervisor;
-use super::generated::failed_at;
+use super::generated::error_at;
 use crate::launch::Launch;
-use crate::systemd::environment::{self, Exports};
-use crate::systemd::{JOB_LOOK_EVERY, unit_file};
+use crate::systemd::environment::{self, ExportHandling};
+use crate::systemd::{JOB_POLL_INTERVAL, unit_file};
 use baton_host::config::UnitConfig;
 use baton_host::site;
 
 /// Name of the file with the environment variables.
-const VARIABLES: &str = "php-variables";
+const VARIABLES_FILE: &str = "php-variables";
 
 /// Settings that put PHP's errors into the journal, and the variables into `$_ENV`. In a pool, `syslog` would count as a path.
-const SETTINGS: &str = "-d log_errors=1 -d error_log=syslog -d variables_order=EGPCS";
+const PHP_OPTIONS: &str = "-d log_errors=1 -d error_log=syslog -d variables_order=EGPCS";
 
 /// Time limit for a restart. systemd gives the stop and the start 90 s each.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(190);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(190);
 
 impl UnitSupervisor {
     /// Starts the group's PHP-FPM anew for a release, if it has one. That also empties opcache.
@@ -33,9 +33,9 @@ impl UnitSupervisor {
                 self.systemd.reload().await?;
             }
             self.systemd.restart(&unit.name).await?;
-            let until = Instant::now() + RESTARTS_WITHIN;
-            while self.systemd.has_job(&unit.name).await? && Instant::now() < until {
-                sleep(JOB_LOOK_EVERY).await;
+            let deadline = Instant::now() + RESTART_TIMEOUT;
+            while self.systemd.has_job(&unit.name).await? && Instant::now() < deadline {
+                sleep(JOB_POLL_INTERVAL).await;
             }
             self.systemd.is_active(&unit.name).await
         };
@@ -47,16 +47,19 @@ impl UnitSupervisor {
 
     /// Writes the units and the variables. Returns whether a unit has changed.
     fn write_php(&self, unit: &UnitConfig, launch: &Launch) -> Result<bool, String> {
-        let (group, variables) = (&self.launcher.group, self.dir.join(VARIABLES));
+        let (group, variables) = (&self.launcher.group, self.dir.join(VARIABLES_FILE));
         let program = site::php_fpm().ok_or_else(|| {
             format!(
                 "PHP-FPM is not installed. To install it: baton group create {group} --kind php"
             )
         })?;
-        unit_file::check(unit, &launch.spec.run)?;
+        unit_file::check_privileges(unit, &launch.spec.run)?;
         self.write_variables(launch, &launch.spec.run, &variables)?;
         let (socket, path) = (format!("{}.socket", unit.stem()), site::php_socket(group));
-        let home = self.launcher.home().map(|it| format!("Environment=HOME={}\n", it.display()));
+        let home = self
+            .launcher
+            .home()
+            .map(|home_dir| format!("Environment=HOME={}\n", home_dir.display()));
         let lines = format!(
             "User={user}\n\
              NoNewPrivileges=yes\n\
@@ -65,7 +68,7 @@ impl UnitSupervisor {
              Environment=FPM_SOCKETS={path}=3\n\
              EnvironmentFile={variables}\n\
              {environment}\
-             ExecStart={program} --nodaemonize --fpm-config {pool} {SETTINGS}\n\
+             ExecStart={program} --nodaemonize --fpm-config {pool} {PHP_OPTIONS}\n\
              KillSignal=SIGQUIT\n\
              KillMode=mixed\n",
             user = self.launcher.user().unwrap_or_default(),
@@ -73,12 +76,17 @@ impl UnitSupervisor {
             home = home.unwrap_or_default(),
             path = path.display(),
             variables = variables.display(),
-            environment = environment::lines(unit, Exports::Read),
+            environment = environment::lines(unit, ExportHandling::Stripped),
             program = program.display(),
             pool = site::pool_file(group).display(),
         );
-        let service =
-            unit_file::frame(unit, &format!("PHP of {group}"), &self.data_dir, &socket, &lines);
+        let service = unit_file::render_template(
+            unit,
+            &format!("PHP of {group}"),
+            &self.data_dir,
+            &socket,
+            &lines,
+        );
         let listening = format!(
             "# Written by baton. To change settings: systemctl edit {socket}\n\
              [Socket]\n\
@@ -89,7 +97,7 @@ impl UnitSupervisor {
             site::web_user()
         );
         let written = unit_file::write(&socket, &listening)
-            .and_then(|is_new| Ok(unit_file::put(unit, &service)? || is_new));
-        written.map_err(failed_at(&unit_file::path(unit)))
+            .and_then(|is_new| Ok(unit_file::install(unit, &service)? || is_new));
+        written.map_err(error_at(&unit_file::path(unit)))
     }
 }

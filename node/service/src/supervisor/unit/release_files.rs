@@ -2,9 +2,9 @@
 
 use super::UnitSupervisor;
 use crate::launch::{Launch, Launcher};
-use crate::settings::SETTINGS_FILE;
+use crate::settings_hashes::SETTINGS_FILE;
 use crate::supervisor::{Supervisor as _, blocking};
-use crate::systemd::{SystemdError, plain_copy};
+use crate::systemd::{SystemdError, env_file_copy};
 
 impl UnitSupervisor {
     /// Makes the files of a release usable for the service's user, or for the engine.
@@ -12,8 +12,8 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return launch.load_image().await;
         }
-        self.provide_variables().await?;
-        let own_user = match self.has_drop_in() {
+        self.write_env_copy_unit().await?;
+        let adopted_user = match self.has_drop_in() {
             true => Some(
                 self.systemd.settings(&self.unit.name).await.map_err(|it| it.to_string())?.user,
             ),
@@ -21,26 +21,26 @@ impl UnitSupervisor {
         };
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
-            match own_user {
+            match adopted_user {
                 Some(user) => {
-                    launcher.provide_writable(&launch, Some(&user))?;
-                    launcher.give_to(&launch, &user)?;
+                    launcher.provision_writable(&launch, Some(&user))?;
+                    launcher.chown_private_files(&launch, &user)?;
                 }
-                None => launcher.provide(&launch)?,
+                None => launcher.provision(&launch)?,
             }
             // A task before the first start must be able to write a database that was there.
             if !launcher.has_run(&launcher.group) && launcher.user().is_some() {
                 launcher.separate_databases()?;
             }
-            launcher.mountable(&launch).map(drop)
+            launcher.mountable_tree(&launch).map(drop)
         })
         .await
     }
 
     /// Writes the unit that copies the `env_file`, if that needs a copy.
-    pub(super) async fn provide_variables(&mut self) -> Result<(), String> {
+    pub(super) async fn write_env_copy_unit(&mut self) -> Result<(), String> {
         let Some(file) = &self.unit.environment.file else { return Ok(()) };
-        match plain_copy::provide(file)
+        match env_file_copy::ensure_unit(file)
             .map_err(|error| format!("the unit that copies {}: {error}", file.display()))?
         {
             true => self.systemd.reload().await.map_err(|it| it.to_string()),
@@ -53,7 +53,7 @@ impl UnitSupervisor {
         if launch.container.is_some() {
             return Ok(());
         }
-        let before = self.process().and_then(|it| self.mounted(it).ok()?);
+        let before = self.main_pid().and_then(|it| self.mounted_release(it).ok()?);
         let separate = |launcher: Launcher| blocking(move || launcher.separate_databases());
         let mut in_use = separate(self.launcher.clone()).await?;
         // Other units may depend on an adopted one, and with two slots the other instance serves.
@@ -61,15 +61,15 @@ impl UnitSupervisor {
             self.stop_all().await.map_err(|it| it.to_string())?;
             in_use = separate(self.launcher.clone()).await?;
         }
-        self.launcher.directory().tell_in_use(&in_use);
+        self.launcher.directory().report_in_use(&in_use);
         let (launcher, launch) = (self.launcher.clone(), launch.clone());
         blocking(move || {
             // The way back must find its tree, because the disk may be full by then. A failure shows again if it is needed.
             if let Some(before) = before.and_then(|it| launcher.load(it).ok()) {
-                let _ = launcher.mountable(&before);
+                let _ = launcher.mountable_tree(&before);
             }
             launcher.store.refresh_mountable(launch.release).map_err(|it| it.to_string())?;
-            launcher.mountable(&launch).map(drop)
+            launcher.mountable_tree(&launch).map(drop)
         })
         .await
     }
@@ -77,8 +77,8 @@ impl UnitSupervisor {
     /// Stops the service and its workers ahead of their restart.
     async fn stop_all(&mut self) -> Result<(), SystemdError> {
         // With this file, the next daemon would think that a person has stopped the service.
-        self.remove(SETTINGS_FILE)?;
-        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+        self.remove_state_file(SETTINGS_FILE)?;
+        for unit in self.installed_worker_units().into_iter().chain([self.unit.clone()]) {
             self.systemd.stop(&unit.name).await?;
         }
         Ok(())

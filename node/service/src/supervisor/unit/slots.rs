@@ -5,22 +5,22 @@ use std::io;
 use baton_rollout::slot::Slot;
 
 use super::UnitSupervisor;
-use crate::attempts::Attempts;
 use crate::container::rescue;
 use crate::launch::{Audience, slot_link};
-use crate::settings::SETTINGS_FILE;
-use crate::systemd::socket::Socket;
+use crate::retry::Retry;
+use crate::settings_hashes::SETTINGS_FILE;
+use crate::systemd::socket::SocketUnit;
 use crate::systemd::{SystemdError, UnitState, drop_in, environment, unit_file};
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::store::write_atomically;
 
 /// Name of the file that exists while the unit may run on the socket for trials.
-const TRIAL: &str = "trial";
+const TRIAL_MARKER: &str = "trial";
 
 impl UnitSupervisor {
     /// Returns the clients for which the unit is set up.
     pub(super) fn audience(&self) -> Audience {
-        if self.dir.join(TRIAL).exists() { Audience::Probes } else { Audience::Users }
+        if self.dir.join(TRIAL_MARKER).exists() { Audience::Probes } else { Audience::Users }
     }
 
     /// Records the clients of the next process. A trial ends before its record does, so that it never passes for more.
@@ -29,19 +29,21 @@ impl UnitSupervisor {
             self.empty_slot().await;
         }
         if audience == Audience::Probes {
-            Access::Private
-                .directory(&self.dir)
+            FileAccess::Private
+                .ensure_directory(&self.dir)
                 .map_err(|error| format!("{}: {error}", self.dir.display()))?;
-            write_atomically(&self.dir.join(TRIAL), b"").map_err(|error| error.to_string())?;
+            write_atomically(&self.dir.join(TRIAL_MARKER), b"")
+                .map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
-    fn socket(&self) -> Option<Socket> {
-        let ([shared, trial], unit) = (self.launcher.socket()?.ports, &self.launcher.config.unit);
+    fn socket(&self) -> Option<SocketUnit> {
+        let ([shared, trial], unit) =
+            (self.launcher.shared_socket()?.ports, &self.launcher.config.unit);
         Some(match self.audience() {
-            Audience::Users => Socket::shared(unit, shared),
-            Audience::Probes => Socket::trial(unit, trial),
+            Audience::Users => SocketUnit::shared(unit, shared),
+            Audience::Probes => SocketUnit::trial(unit, trial),
         })
     }
 
@@ -55,17 +57,17 @@ impl UnitSupervisor {
         if self.launcher.slot == Slot::Second {
             unit_file::share_drop_ins(&self.launcher.config.unit, &self.unit)?;
         }
-        let has_socket_changed = self.socket().map_or(Ok(false), |socket| socket.put())?;
-        Ok(has_socket_changed | unit_file::put(&self.unit, text)?)
+        let has_socket_changed = self.socket().map_or(Ok(false), |socket| socket.write())?;
+        Ok(has_socket_changed | unit_file::install(&self.unit, text)?)
     }
 
     /// Points an adopted unit at its group's link again, after the group has gone back to one slot.
-    pub(super) async fn leave_slot_link(&mut self) -> Result<(), String> {
+    pub(super) async fn relink_to_group(&mut self) -> Result<(), String> {
         let text = std::fs::read_to_string(drop_in::path(&self.unit)).unwrap_or_default();
         if self.launcher.config.second.is_none()
             && text.contains(&slot_link(&self.launcher.instance()))
         {
-            self.show(self.next_release()?).await?;
+            self.configure_release(self.next_release()?).await?;
         }
         Ok(())
     }
@@ -80,7 +82,7 @@ impl UnitSupervisor {
             && !self.systemd.is_active(&socket.name).await?
         {
             // An instance from before `socket = true` has opened the port itself, and cannot hand it over.
-            let other = self.launcher.config.unit_of(self.launcher.slot.other());
+            let other = self.launcher.config.slot_unit(self.launcher.slot.other());
             self.systemd.stop(&other.name).await?;
         }
         Ok(())
@@ -89,24 +91,24 @@ impl UnitSupervisor {
     /// Stops and disables the unit. Repeats that until it has worked, as the slot's next instance needs the port.
     pub(super) async fn empty_slot(&mut self) {
         let group = self.launcher.group.clone();
-        let mut attempts = Attempts::new(&group, "stopping an instance");
-        while let Err(error) = self.try_to_empty().await {
-            attempts.failed(&error).await;
+        let mut attempts = Retry::new(&group, "stopping an instance");
+        while let Err(error) = self.try_empty_slot().await {
+            attempts.wait_after_failure(&error).await;
         }
-        attempts.succeeded();
-        self.seen = Some(UnitState::Inactive);
+        attempts.log_success();
+        self.last_state = Some(UnitState::Inactive);
     }
 
-    async fn try_to_empty(&mut self) -> Result<(), SystemdError> {
+    async fn try_empty_slot(&mut self) -> Result<(), SystemdError> {
         // With this file, the next daemon would think that a person has stopped the unit.
-        self.remove(SETTINGS_FILE)?;
+        self.remove_state_file(SETTINGS_FILE)?;
         if self.has_drop_in() || unit_file::path(&self.unit).exists() {
             self.systemd.set_enabled(&self.unit.name, false).await?;
         }
         self.systemd.stop(&self.unit.name).await?;
-        environment::forget(&self.unit.name);
+        environment::remove_kept_output(&self.unit.name);
         self.remove_adopted_container().await;
-        self.remove(TRIAL)
+        self.remove_state_file(TRIAL_MARKER)
     }
 
     /// Removes the stopped container of an adoption, if it is left. Its restart policy would start it at the next boot.
@@ -120,7 +122,7 @@ impl UnitSupervisor {
                     if let Some(copy) = copy {
                         tracing::warn!(%group, copy = %copy.display(), "the adopted container had a database outside its volumes");
                     }
-                    let _ = config.engine.ask(&["rm", name]).await;
+                    let _ = config.engine.query(&["rm", name]).await;
                 }
                 Err(error) => {
                     tracing::warn!(%group, error, "the adopted container stays, because its databases have no full copy");
@@ -129,7 +131,7 @@ impl UnitSupervisor {
         }
     }
 
-    pub(super) fn remove(&self, name: &str) -> Result<(), SystemdError> {
+    pub(super) fn remove_state_file(&self, name: &str) -> Result<(), SystemdError> {
         let path = self.dir.join(name);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -6,127 +6,137 @@ use baton_rollout::cluster::task::TaskOutcome;
 use baton_spec::service::ProcessSpec;
 use tokio::time::{Instant, sleep};
 
-use super::{LOOK_EVERY, UnitSupervisor};
-use crate::container::{Container, User};
-use crate::environment::{ServiceEnvironment, lines};
-use crate::launch::{Launch, Occasion, TaskLaunch};
+use super::{POLL_INTERVAL, UnitSupervisor};
+use crate::container::{Container, VolumeUser};
+use crate::environment::{ServiceEnvironment, setting_lines};
+use crate::launch::{Launch, TaskLaunch, TaskTrigger};
 use crate::leftovers;
 use crate::supervisor::blocking;
-use crate::systemd::environment::Exports;
-use crate::systemd::standard_error;
-use crate::systemd::task::{TaskState, free_unit_name, is_task, put, sparing_others, text};
+use crate::systemd::environment::ExportHandling;
+use crate::systemd::stderr;
+use crate::systemd::task::{TaskUnitState, free_unit_name, ignore_failure, is_task, render, write};
 use crate::systemd::{container, drop_in, environment, unit_file};
-use crate::tasks::{self, lost};
+use crate::tasks::{self, lost_reason};
 
 /// Name of the file with the environment variables of a task, which may belong to another release than the service.
-const TASK_VARIABLES: &str = "task-variables";
+const TASK_VARIABLES_FILE: &str = "task-variables";
 
 impl UnitSupervisor {
     /// Starts a task, and returns how it has ended.
     pub(crate) async fn run_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let held = self.mark_of(task).map(|mark| leftovers::held_units(&mark)).unwrap_or_default();
-        let name = free_unit_name(&self.launcher.group, &task.occasion, &held);
+        let held = self
+            .job_marker_dir(task)
+            .map(|marker| leftovers::held_units(&marker))
+            .unwrap_or_default();
+        let name = free_unit_name(&self.launcher.group, &task.trigger, &held);
         if let Err(reason) = self.prepare_task(task, &name).await {
             return TaskOutcome::Failed { reason };
         }
         if let Err(error) = self.systemd.start(&name).await {
-            let state = self.systemd.task(&name).await;
-            if error.is_refusal() && state.is_ok_and(|state| state == TaskState::Unknown) {
+            let state = self.systemd.task_state(&name).await;
+            if error.is_rejection() && state.is_ok_and(|state| state == TaskUnitState::Unknown) {
                 return TaskOutcome::Failed { reason: error.to_string() };
             }
             // Without an answer, the task may run nevertheless. Its state says more.
             tracing::warn!(unit = name, %error, "starting a task");
         }
-        self.find_task(task).await
+        self.wait_for_task(task).await
     }
 
     /// Waits for the end of a task that may have been started, and returns how it has ended.
-    pub(crate) async fn find_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
-        let name = self.mark_of(task).and_then(|mark| leftovers::unit_in(&mark));
-        let name =
-            name.unwrap_or_else(|| free_unit_name(&self.launcher.group, &task.occasion, &[]));
-        if self.mark_of(task).is_some_and(|mark| !mark.exists()) {
-            return TaskOutcome::Unknown { reason: lost() };
+    pub(crate) async fn wait_for_task(&mut self, task: &TaskLaunch) -> TaskOutcome {
+        let name = self.job_marker_dir(task).and_then(|marker| leftovers::unit_in(&marker));
+        let name = name.unwrap_or_else(|| free_unit_name(&self.launcher.group, &task.trigger, &[]));
+        if self.job_marker_dir(task).is_some_and(|marker| !marker.exists()) {
+            return TaskOutcome::Unknown { reason: lost_reason() };
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match self.systemd.task(&name).await {
-                Ok(TaskState::Running) => {}
-                Ok(TaskState::Succeeded) => return TaskOutcome::Succeeded,
-                Ok(TaskState::Failed { invocation, code }) => {
-                    let what = match code {
+            match self.systemd.task_state(&name).await {
+                Ok(TaskUnitState::Running) => {}
+                Ok(TaskUnitState::Succeeded) => return TaskOutcome::Succeeded,
+                Ok(TaskUnitState::Failed { invocation, code }) => {
+                    let summary = match code {
                         0 => "the env_command in node.toml has failed".to_owned(),
                         code => format!("exit code {code}"),
                     };
-                    let reason = self.said_by_task(&name, &what, &invocation).await;
+                    let reason = self.task_failure_report(&name, &summary, &invocation).await;
                     return TaskOutcome::Failed { reason };
                 }
-                Ok(TaskState::Interrupted { invocation, result }) => {
-                    let what = match result.as_str() {
+                Ok(TaskUnitState::Interrupted { invocation, result }) => {
+                    let summary = match result.as_str() {
                         "timeout" => {
                             format!("{name} has ended with timeout after {:?}", task.timeout)
                         }
                         _ => format!("{name} has ended with {result}"),
                     };
-                    let reason = self.said_by_task(&name, &what, &invocation).await;
+                    let reason = self.task_failure_report(&name, &summary, &invocation).await;
                     return TaskOutcome::Unknown { reason };
                 }
-                Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },
+                Ok(TaskUnitState::Unknown) => {
+                    return TaskOutcome::Unknown { reason: lost_reason() };
+                }
                 Err(error) => tracing::warn!(unit = name, %error, "the state of a task"),
             }
             // Most tasks end within seconds, and the rollout waits for them.
-            sleep((begun.elapsed() / 50).clamp(LOOK_EVERY / 10, LOOK_EVERY)).await;
+            sleep((started.elapsed() / 50).clamp(POLL_INTERVAL / 10, POLL_INTERVAL)).await;
         }
     }
 
     /// Returns the directory that exists once the unit of a job is set up for this run. The runs of a job share its units, so
     /// without it the unit's result is that of an earlier run.
-    fn mark_of(&self, task: &TaskLaunch) -> Option<PathBuf> {
-        let run_dir = self.dir.parent().filter(|_| matches!(task.occasion, Occasion::Job(_)))?;
-        Some(tasks::directory(run_dir, &task.occasion))
+    fn job_marker_dir(&self, task: &TaskLaunch) -> Option<PathBuf> {
+        let run_dir = self.dir.parent().filter(|_| matches!(task.trigger, TaskTrigger::Job(_)))?;
+        Some(tasks::directory(run_dir, &task.trigger))
     }
 
     /// Writes the unit of a task.
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
-        let TaskLaunch { occasion, launch, command, timeout } = task;
+        let TaskLaunch { trigger: occasion, launch, command, timeout } = task;
         let run = ProcessSpec { command: command.clone(), ..launch.spec.run.clone() };
         let variables = match occasion {
-            Occasion::Task(..) => TASK_VARIABLES.to_owned(),
-            Occasion::Job(id) => format!("job-{}-variables", id.job),
+            TaskTrigger::Task(..) => TASK_VARIABLES_FILE.to_owned(),
+            TaskTrigger::Job(id) => format!("job-{}-variables", id.job),
         };
         // This may wait for the directory, which must not hold up the node's reports.
         let (launcher, admitted) = (self.launcher.clone(), launch.clone());
-        blocking(move || launcher.admit(&admitted)).await?;
+        blocking(move || launcher.validate_and_claim(&admitted)).await?;
         self.prepare_files(launch).await?;
         let (settings, command) = if let Some(service) = &launch.container {
-            let waiting = self.launcher.provide_volumes(launch, User::Beside).await?;
+            let waiting = self.launcher.provision_volumes(launch, VolumeUser::Auxiliary).await?;
             // A migration would change a copy that nobody uses. A job goes on as before `persist`.
-            if !waiting.is_empty() && matches!(occasion, Occasion::Task(..)) {
-                return Err(self.launcher.task_must_wait(&waiting));
+            if !waiting.is_empty() && matches!(occasion, TaskTrigger::Task(..)) {
+                return Err(self.launcher.task_blocked_message(&waiting));
             }
-            self.task_in_container((name, &variables), launch, &service.without(&waiting), &run)?
+            self.task_in_container(
+                (name, &variables),
+                launch,
+                &service.without_volumes(&waiting),
+                &run,
+            )?
         } else {
-            unit_file::check(&self.unit, &run)?;
+            unit_file::check_privileges(&self.unit, &run)?;
             let command = unit_file::command(&launch.tree, &self.unit.directory, &run.command);
             let command = match occasion {
-                Occasion::Task(..) => standard_error::marked(command),
-                Occasion::Job(_) => sparing_others(&command),
+                TaskTrigger::Task(..) => stderr::wrap_command(command),
+                TaskTrigger::Job(_) => ignore_failure(&command),
             };
-            (self.settings_of(name, Some(launch), &variables).await?, command)
+            (self.service_settings_lines(name, Some(launch), &variables).await?, command)
         };
         let title = format!("{occasion} of {} {}", self.launcher.group, launch.version);
         let cleared = match occasion {
-            Occasion::Task(..) => self.systemd.clear_runs(is_task).await,
-            Occasion::Job(_) => self.systemd.clear(name).await,
+            TaskTrigger::Task(..) => self.systemd.clear_runs(is_task).await,
+            TaskTrigger::Job(_) => self.systemd.clear(name).await,
         };
         cleared.map_err(|it| it.to_string())?;
-        let written = put(name, &text((occasion, &title), &settings, &command, *timeout));
+        let written = write(name, &render((occasion, &title), &settings, &command, *timeout));
         let has_changed = written.map_err(|error| format!("{name}: {error}"))?;
         // A reload keeps systemd busy for a while, and some jobs run each minute.
         if has_changed || self.systemd.needs_reload(name).await.unwrap_or(true) {
             self.systemd.reload().await.map_err(|it| it.to_string())?;
         }
-        self.mark_of(task).map_or(Ok(()), |mark| tasks::begin(&mark, task, Some(name)))
+        self.job_marker_dir(task)
+            .map_or(Ok(()), |marker| tasks::prepare_run(&marker, task, Some(name)))
     }
 
     /// Returns the settings and the command of a unit that runs a task beside the container of the `service`.
@@ -137,12 +147,13 @@ impl UnitSupervisor {
         service: &Container,
         run: &ProcessSpec,
     ) -> Result<(String, String), String> {
-        let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
+        let (unit, variables) = (self.unit.with_name(name), self.variables_file(launch, variables));
         self.write_variables(launch, run, &variables)?;
-        let own = service.beside(unit.container_name());
-        let settings = container::settings(&unit, &own) + &environment::deletion(&unit);
-        let settings = format!("{settings}ExecStartPost=-{}\n", container::removal(&own));
-        Ok((settings, container::command(&unit, &own, run, &variables)))
+        let auxiliary = service.auxiliary(unit.container_name());
+        let settings = container::settings(&unit, &auxiliary) + &environment::cleanup_line(&unit);
+        let settings =
+            format!("{settings}ExecStartPost=-{}\n", container::removal_command(&auxiliary));
+        Ok((settings, container::command(&unit, &auxiliary, run, &variables)))
     }
 
     /// Returns how a person's command runs beside the container of the `service`, in a unit called `name`.
@@ -153,43 +164,43 @@ impl UnitSupervisor {
         service: &Container,
         variables: &str,
     ) -> Result<ServiceEnvironment, String> {
-        let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
+        let (unit, variables) = (self.unit.with_name(name), self.variables_file(launch, variables));
         self.write_variables(launch, &launch.spec.run, &variables)?;
-        let own = service.beside(unit.container_name());
+        let auxiliary = service.auxiliary(unit.container_name());
         Ok(ServiceEnvironment::Container {
-            settings: lines(&container::settings(&unit, &own)),
-            client: container::options(&unit, &own, &launch.spec.run, &variables),
-            image: own.image.to_string(),
+            settings: setting_lines(&container::settings(&unit, &auxiliary)),
+            client: container::client_args(&unit, &auxiliary, &launch.spec.run, &variables),
+            image: auxiliary.image.to_string(),
             unit: unit.name,
         })
     }
 
     /// Returns the lines that give a unit called `name` the user, files and settings of the service, with this release. Its
     /// environment variables are written into the file `variables`.
-    pub(crate) async fn settings_of(
+    pub(crate) async fn service_settings_lines(
         &mut self,
         name: &str,
         launch: Option<&Launch>,
         variables: &str,
     ) -> Result<String, String> {
-        self.provide_variables().await?;
+        self.write_env_copy_unit().await?;
         // With another name, the settings that a command prints get a file of their own.
-        let unit = self.unit.named(name);
-        let deletion = environment::deletion(&unit);
+        let unit = self.unit.with_name(name);
+        let deletion = environment::cleanup_line(&unit);
         let service = &self.unit.name;
         let written = match self.has_drop_in() {
             true => drop_in::path(&self.unit),
             false => unit_file::path(&self.unit),
         };
-        let inherited = self.systemd.inherited(service, &written).await;
+        let inherited = self.systemd.inheritable_settings(service, &written).await;
         let inherited = inherited.map_err(|error| format!("{service}: {error}"))?;
         if self.has_drop_in() {
             let inherited = inherited.ok_or_else(|| format!("systemd cannot load {service}"))?;
             let unit = self.with_group_variables(&unit, launch, variables)?;
-            let tree = launch.map(|launch| self.launcher.mountable(launch)).transpose()?;
+            let tree = launch.map(|launch| self.launcher.mountable_tree(launch)).transpose()?;
             let (directory, ours) = (
                 unit.directory.display(),
-                drop_in::settings(&unit, tree.as_deref(), Exports::Read),
+                drop_in::settings(&unit, tree.as_deref(), ExportHandling::Stripped),
             );
             let writable = launch.map(|it| self.launcher.writable_mounts(it)).unwrap_or_default();
             return Ok(format!(
@@ -199,11 +210,11 @@ impl UnitSupervisor {
         let launch = launch.ok_or("no release is installed on this server yet")?;
         let variables = self.dir.join(variables);
         self.write_variables(launch, &launch.spec.run, &variables)?;
-        let program = unit_file::Program {
+        let program = unit_file::UnitSpec {
             title: String::new(),
-            tree: &self.launcher.mountable(launch)?,
+            tree: &self.launcher.mountable_tree(launch)?,
             writable: self.launcher.writable_mounts(launch),
-            carried: self.launcher.carried_lines(&unit)?,
+            inherited: self.launcher.inherited_lines(&unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),

@@ -5,14 +5,14 @@ use std::path::Path;
 use tokio::time::sleep;
 
 use super::UnitSupervisor;
-use super::generated::failed_at;
-use crate::systemd::{JOB_LOOK_EVERY, UNITS, UnitState, drop_in};
+use super::generated::error_at;
+use crate::systemd::{JOB_POLL_INTERVAL, UNIT_DIR, UnitState, drop_in};
 use baton_host::config::UnitConfig;
 
 impl UnitSupervisor {
     /// Gives these units the release at `link`, or their own files, and takes the release from each unit that `node.toml` no longer
     /// names. Returns whether systemd must read its files again.
-    pub(super) fn write_together(
+    pub(super) fn write_together_drop_ins(
         &self,
         service: &UnitConfig,
         link: Option<&Path>,
@@ -21,15 +21,15 @@ impl UnitSupervisor {
         let (config, group) = (&self.launcher.config, &self.launcher.group);
         let current = self.launcher.store.current_link(group.as_str());
         let removed = drop_in::remove_others(&current, &config.unit_names());
-        let removed = removed.map_err(failed_at(Path::new(UNITS)))?;
+        let removed = removed.map_err(error_at(Path::new(UNIT_DIR)))?;
         for unit in &removed {
             tracing::warn!(%group, unit, "the unit has left the group, and keeps its release until you restart it");
         }
         let mut has_changed = !removed.is_empty();
-        for unit in config.together.iter().map(|name| service.named(name)) {
-            let text = link.map(|link| drop_in::text(&unit, Some(link), self.exports) + writable);
-            has_changed |=
-                drop_in::put(&unit, text.as_deref()).map_err(failed_at(&drop_in::path(&unit)))?;
+        for unit in config.together.iter().map(|name| service.with_name(name)) {
+            let text = link.map(|link| drop_in::render(&unit, Some(link), self.exports) + writable);
+            has_changed |= drop_in::write_or_remove(&unit, text.as_deref())
+                .map_err(error_at(&drop_in::path(&unit)))?;
         }
         Ok(has_changed)
     }
@@ -37,25 +37,25 @@ impl UnitSupervisor {
     /// Orders the restart of these units. systemd keeps the order that their `After=` asks for.
     pub(super) async fn restart_together(&mut self) -> Result<(), String> {
         for name in &self.launcher.config.together {
-            let ordered = self.systemd.restart(name).await;
-            ordered
+            let queued = self.systemd.restart(name).await;
+            queued
                 .map_err(|error| format!("{name}, which `together` in node.toml names: {error}"))?;
         }
         Ok(())
     }
 
     /// Waits for the end of these restarts, so that the server gets no users before it. systemd ends every job by itself.
-    pub(super) async fn restarted_together(&mut self) -> Result<(), String> {
+    pub(super) async fn wait_for_together_restarts(&mut self) -> Result<(), String> {
         for name in self.launcher.config.together.clone() {
             while self.systemd.has_job(&name).await.unwrap_or(true) {
-                sleep(JOB_LOOK_EVERY).await;
+                sleep(JOB_POLL_INTERVAL).await;
             }
             let text = format!("{name}, which restarts together with the service, has ended");
             match self.systemd.state(&name).await.map_err(|it| it.to_string())? {
                 UnitState::Running { .. } | UnitState::Starting => {}
                 UnitState::Inactive => return Err(text),
                 UnitState::Ended { invocation } | UnitState::Failed { invocation, .. } => {
-                    return Err(self.said(&name, &text, &invocation).await);
+                    return Err(self.failure_report(&name, &text, &invocation).await);
                 }
             }
         }

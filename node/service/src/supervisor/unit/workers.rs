@@ -11,49 +11,49 @@ use baton_rollout::agent::service::WorkerState;
 use baton_rollout::cluster::singleton_lease::SingletonLease;
 
 use super::UnitSupervisor;
-use super::generated::{Process, failed_at};
-use crate::adopted::{OwnFiles, WORKERS_LINK};
+use super::generated::{UnitProcess, error_at};
+use crate::adopted::{AdoptionRecord, WORKERS_LINK};
 use crate::launch::Launch;
-use crate::offer::started_with;
-use crate::systemd::environment::Exports;
-use crate::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
+use crate::mesh_settings::last_start_revision;
+use crate::systemd::environment::ExportHandling;
+use crate::systemd::{SystemdError, UNIT_DIR, UnitState, drop_in, environment, unit_file};
 use crate::worker_limits::once_lines;
-use baton_files::access::Access;
+use baton_files::access::FileAccess;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
 /// Name of the file with the release of the workers, in the directory of the first slot.
-pub(crate) const RECORD: &str = "workers";
+pub(crate) const WORKERS_RECORD: &str = "workers";
 
 /// Text of that file after a maintenance has stopped the workers.
 pub(crate) const HALTED: &str = "halted";
 
 /// Knowledge of one slot about the workers.
 #[derive(Default)]
-pub(super) struct Workers {
+pub(super) struct WorkerTracker {
     /// Whether the workers need a restart even if they run the same release.
-    is_due: bool,
+    needs_restart: bool,
     /// Whether no worker of another release is left.
     are_others_gone: bool,
     /// Id of the start that was seen last, by unit. A quick restart shows only in a new id.
     invocations: BTreeMap<String, String>,
     /// Seat under which the workers with `once` were started.
-    started_under: Option<SingletonLease>,
+    once_lease: Option<SingletonLease>,
 }
 
-impl Workers {
-    pub(super) fn renew(&mut self) {
-        self.is_due = true;
+impl WorkerTracker {
+    pub(super) fn request_restart(&mut self) {
+        self.needs_restart = true;
     }
 }
 
 impl UnitSupervisor {
     /// Replaces the workers if that is due, and returns their state.
-    pub(super) async fn follow_with_workers(
+    pub(super) async fn reconcile_worker_units(
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<SingletonLease>,
+        lease: Option<SingletonLease>,
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
         // A unit that has restarted with the service must keep running, as a worker must.
@@ -67,29 +67,29 @@ impl UnitSupervisor {
                 WorkerState::Replacing
             });
         }
-        let record = self.dir.with_file_name(group).join(RECORD);
+        let record = self.dir.with_file_name(group).join(WORKERS_RECORD);
         let recorded = std::fs::read_to_string(&record).unwrap_or_default();
         let (is_recorded, once) =
             (recorded == self.workers_record(launch), self.once_units(launch));
         // An adoption restarts nothing, and the slot gets its link with the first deployment.
         let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
-        if self.workers.is_due || (!is_recorded && is_deployed()) {
+        if self.workers.needs_restart || (!is_recorded && is_deployed()) {
             self.replace_workers(launch, &units, &record).await?;
             if !units.is_empty() {
                 return Ok(WorkerState::Replacing);
             }
         } else if recorded == HALTED {
             self.restart_workers(&units, &once).await.map_err(|error| error.to_string())?;
-            self.workers = Workers::default();
-            std::fs::remove_file(&record).map_err(failed_at(&record))?;
+            self.workers = WorkerTracker::default();
+            std::fs::remove_file(&record).map_err(error_at(&record))?;
         }
         let state = async {
             self.workers.are_others_gone =
-                self.workers.are_others_gone || self.remove_others(&watched).await?;
-            if seat.is_none() {
+                self.workers.are_others_gone || self.remove_obsolete_workers(&watched).await?;
+            if lease.is_none() {
                 watched.retain(|unit| !once.contains(unit));
-            } else if self.workers.started_under != seat && !once.is_empty() {
-                self.start_once(&once, seat).await?;
+            } else if self.workers.once_lease != lease && !once.is_empty() {
+                self.start_once_workers(&once, lease).await?;
                 return Ok(WorkerState::Replacing);
             }
             self.worker_state(&watched).await
@@ -106,10 +106,10 @@ impl UnitSupervisor {
     }
 
     /// Starts the workers with `once`, unless one of the previous release still runs, perhaps under another name.
-    async fn start_once(
+    async fn start_once_workers(
         &mut self,
         units: &[UnitConfig],
-        seat: Option<SingletonLease>,
+        lease: Option<SingletonLease>,
     ) -> Result<(), SystemdError> {
         for unit in units {
             if !self.workers.are_others_gone || self.systemd.has_job(&unit.name).await? {
@@ -120,13 +120,13 @@ impl UnitSupervisor {
             self.workers.invocations.remove(&unit.name);
             self.systemd.start(&unit.name).await?;
         }
-        self.workers.started_under = seat;
+        self.workers.once_lease = lease;
         Ok(())
     }
 
     /// Returns the text of the record for the service that runs: its release, and the revision of its settings if it has any.
     fn workers_record(&self, launch: &Launch) -> String {
-        match started_with(&self.dir) {
+        match last_start_revision(&self.dir) {
             RevisionId(0) => launch.release.to_string(),
             revision => format!("{} {revision}", launch.release),
         }
@@ -138,7 +138,7 @@ impl UnitSupervisor {
             return config.worker_units().collect();
         }
         let unit =
-            |name| config.unit.named(&format!("{}{name}.service", config.unit.worker_prefix()));
+            |name| config.unit.with_name(&format!("{}{name}.service", config.unit.worker_prefix()));
         launch.spec.workers.keys().map(unit).collect()
     }
 
@@ -150,8 +150,8 @@ impl UnitSupervisor {
     ) -> Result<(), String> {
         record
             .parent()
-            .map_or(Ok(()), |it| Access::Private.directory(it))
-            .map_err(failed_at(record))?;
+            .map_or(Ok(()), |it| FileAccess::Private.ensure_directory(it))
+            .map_err(error_at(record))?;
         write_atomically(record, b"").map_err(|it| it.to_string())?;
         if self.has_drop_in() {
             self.write_drop_ins(launch, units)?
@@ -159,7 +159,7 @@ impl UnitSupervisor {
             self.write_workers(launch, units).await?
         }
         self.restart_workers(units, &self.once_units(launch)).await.map_err(|it| it.to_string())?;
-        self.workers = Workers::default();
+        self.workers = WorkerTracker::default();
         write_atomically(record, self.workers_record(launch).as_bytes())
             .map_err(|it| it.to_string())
     }
@@ -172,14 +172,15 @@ impl UnitSupervisor {
             self.launcher.link_mountable(&name, launch.release)?;
         }
         let link = store.current_link(&name);
-        let stays = !OwnFiles::load(&self.dir).is_some_and(|own| own.leaves);
+        let stays_adopted = !AdoptionRecord::load(&self.dir).is_some_and(|own| own.is_unadopting);
         for unit in units {
             let unit = &self.with_group_variables(unit, Some(launch), "worker-variables")?;
-            let text = stays.then(|| {
-                drop_in::text(unit, Some(&link), Exports::Read)
+            let text = stays_adopted.then(|| {
+                drop_in::render(unit, Some(&link), ExportHandling::Stripped)
                     + &self.launcher.writable_mounts(launch)
             });
-            drop_in::put(unit, text.as_deref()).map_err(failed_at(&drop_in::path(unit)))?;
+            drop_in::write_or_remove(unit, text.as_deref())
+                .map_err(error_at(&drop_in::path(unit)))?;
         }
         Ok(())
     }
@@ -187,22 +188,22 @@ impl UnitSupervisor {
     async fn write_workers(&mut self, launch: &Launch, units: &[UnitConfig]) -> Result<(), String> {
         // The other workers stop with their restart, when systemd has their new files. An older baton wrote none of the lines
         // that let a job finish.
-        for old in self.written_workers().iter().filter(|unit| !units.contains(unit)) {
-            self.systemd.order_stop(&old.name).await.map_err(|it| it.to_string())?;
+        for old in self.installed_worker_units().iter().filter(|unit| !units.contains(unit)) {
+            self.systemd.request_stop(&old.name).await.map_err(|it| it.to_string())?;
         }
         for (unit, (name, run)) in units.iter().zip(&launch.spec.workers) {
-            let container = launch.container.as_ref().map(|it| it.beside(unit.container_name()));
-            let process = Process {
+            let container = launch.container.as_ref().map(|it| it.auxiliary(unit.container_name()));
+            let process = UnitProcess {
                 unit,
                 run,
                 container: container.as_ref(),
                 variables: &format!("variables-{name}"),
             };
-            self.stop_other_container(unit, process.container).await?;
+            self.stop_if_container_changes(unit, process.container).await?;
             let mut text = self.unit_text(launch, &process)?;
             text.extend(launch.spec.once.contains(name).then(|| once_lines(&self.launcher.group)));
-            let text = self.with_old_stop(unit, text).await?;
-            unit_file::put(unit, &text).map_err(failed_at(&unit_file::path(unit)))?;
+            let text = self.with_old_stop_lines(unit, text).await?;
+            unit_file::install(unit, &text).map_err(error_at(&unit_file::path(unit)))?;
         }
         Ok(())
     }
@@ -218,7 +219,7 @@ impl UnitSupervisor {
             let state = self.systemd.state(&unit.name).await?;
             let has_crashed = self.systemd.restarts(&unit.name).await.is_ok_and(|it| it > 0);
             if has_crashed || matches!(state, UnitState::Starting | UnitState::Ended { .. }) {
-                self.systemd.order_stop(&unit.name).await?;
+                self.systemd.request_stop(&unit.name).await?;
             }
         }
         if !units.is_empty() {
@@ -226,7 +227,7 @@ impl UnitSupervisor {
         }
         for unit in units {
             match once.contains(unit) {
-                true => self.systemd.order_stop(&unit.name).await?,
+                true => self.systemd.request_stop(&unit.name).await?,
                 false => self.systemd.restart(&unit.name).await?,
             }
         }
@@ -234,26 +235,29 @@ impl UnitSupervisor {
     }
 
     /// Removes the units of all other workers that have stopped. Returns whether none is left.
-    async fn remove_others(&mut self, units: &[UnitConfig]) -> Result<bool, SystemdError> {
-        for old in self.written_workers().iter().filter(|unit| !units.contains(unit)) {
+    async fn remove_obsolete_workers(
+        &mut self,
+        units: &[UnitConfig],
+    ) -> Result<bool, SystemdError> {
+        for old in self.installed_worker_units().iter().filter(|unit| !units.contains(unit)) {
             if self.systemd.has_job(&old.name).await? {
                 return Ok(false);
             }
             self.systemd.stop(&old.name).await?; // a boot starts it again
-            environment::forget(&old.name);
+            environment::remove_kept_output(&old.name);
             unit_file::remove(old)
                 .map_err(|error| SystemdError::File(unit_file::path(old), error))?;
         }
         Ok(true)
     }
 
-    pub(super) fn written_workers(&self) -> Vec<UnitConfig> {
+    pub(super) fn installed_worker_units(&self) -> Vec<UnitConfig> {
         let main = &self.launcher.config.unit;
-        let files = std::fs::read_dir(UNITS).into_iter().flatten().flatten();
+        let files = std::fs::read_dir(UNIT_DIR).into_iter().flatten().flatten();
         let names = files.filter_map(|file| file.file_name().into_string().ok());
         let names = names
             .filter(|name| name.starts_with(&main.worker_prefix()) && name.ends_with(".service"));
-        names.map(|name| main.named(&name)).collect()
+        names.map(|name| main.with_name(&name)).collect()
     }
 
     async fn worker_state(&mut self, units: &[UnitConfig]) -> Result<WorkerState, SystemdError> {
@@ -286,7 +290,8 @@ impl UnitSupervisor {
             };
             if let Some(invocation) = ended {
                 return Ok(WorkerState::Failed(
-                    self.said(name, &format!("the {role} {name} has ended"), &invocation).await,
+                    self.failure_report(name, &format!("the {role} {name} has ended"), &invocation)
+                        .await,
                 ));
             }
         }

@@ -7,25 +7,25 @@ const IMAGE: (&str, &str) =
     ("Dockerfile", "FROM node:22\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD node a.js\n");
 
 /// Returns the command that creates the group, the findings, and the file.
-fn said(files: &[(&str, &str)]) -> [String; 3] {
-    let proposal = proposed(files).0;
+fn outputs(files: &[(&str, &str)]) -> [String; 3] {
+    let proposal = propose_for(files).0;
     let setup = setup(&proposal);
-    [setup.commands[0].clone(), proposal.findings(&setup).join("\n"), proposal.text()]
+    [setup.commands[0].clone(), proposal.notes(&setup).join("\n"), proposal.to_toml()]
 }
 
 #[test]
-fn a_path_of_django_that_is_not_read_whole_is_left_to_django() {
+fn unparsed_django_path_is_reported_and_not_persisted() {
     for (settings, doubt) in [
         ("MEDIA_ROOT = BASE_DIR / 'mysite' / 'media'", "MEDIA_ROOT"),
         ("MEDIA_ROOT = BASE_DIR / 'user files'", "MEDIA_ROOT"),
         ("DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': X}}", "SQLite"),
     ] {
-        let [create, findings, _] = said(&[MANAGE, ("mysite/settings.py", settings)]);
+        let [create, notes, _] = outputs(&[MANAGE, ("mysite/settings.py", settings)]);
         assert!(
             create.contains("--servers SERVER --") && !create.contains("--persist"),
             "{create}"
         );
-        assert!(findings.contains(doubt), "{findings}");
+        assert!(notes.contains(doubt), "{notes}");
     }
 }
 
@@ -33,7 +33,7 @@ fn a_path_of_django_that_is_not_read_whole_is_left_to_django() {
 fn a_container_keeps_its_uploads_and_not_its_code() {
     let compose =
         "services:\n  web:\n    build: .\n    volumes: ['code:/app', './my.db:/app/my.db']\n";
-    let [create, findings, _] = said(&[
+    let [create, notes, _] = outputs(&[
         NODE,
         IMAGE,
         ("compose.yaml", compose),
@@ -41,8 +41,8 @@ fn a_container_keeps_its_uploads_and_not_its_code() {
         ("uploads/a.png", ""),
     ]);
     assert!(create.contains(" --persist /app/uploads "), "{create}");
-    assert!(findings.contains("the volume /app of compose.yaml, which would hide"), "{findings}");
-    assert!(findings.contains("compose.yaml keeps data in /app/my.db"), "{findings}");
+    assert!(notes.contains("the volume /app of compose.yaml, which would hide"), "{notes}");
+    assert!(notes.contains("compose.yaml keeps data in /app/my.db"), "{notes}");
 }
 
 #[test]
@@ -52,39 +52,39 @@ fn rails_keeps_the_directory_of_its_local_storage() {
             format!("local:\n  service: Disk\n  root: <%= Rails.root.join(\"{root}\") %>\n");
         let files =
             [("config.ru", ""), ("config/application.rb", ""), ("config/storage.yml", &storage)];
-        let [create, ..] = said(&files);
+        let [create, ..] = outputs(&files);
         assert!(create.contains(&format!("--persist {persist}")), "{create}");
     }
 }
 
 #[test]
-fn secrets_stay_out_of_the_file_and_the_findings() {
+fn secrets_stay_out_of_the_file_and_the_notes() {
     let app = r#"{"env": {"STRIPE": "sk_live_abc123", "CONN": "Server=x;Password=hunter1", "THEME": "dark"},
         "scripts": {"postdeploy": "curl https://u:hunter2@x.example"}}"#;
-    let [_, findings, file] = said(&[
+    let [_, notes, file] = outputs(&[
         NODE,
         ("app.json", app),
         (".env.example", "PEM=\"begin\nhunter3=\nend\"\nLAST=\n"),
         ("Procfile", "worker: node w.js --password open4\n"),
     ]);
     for secret in ["sk_live", "hunter"] {
-        assert!(!findings.contains(secret) && !file.contains(secret), "{findings}\n{file}");
+        assert!(!notes.contains(secret) && !file.contains(secret), "{notes}\n{file}");
     }
-    assert!(file.contains("dark") && findings.contains("CONN, LAST, PEM, STRIPE"), "{findings}");
-    assert!(findings.contains("`node w.js --password ***` has a secret"), "{findings}");
+    assert!(file.contains("dark") && notes.contains("CONN, LAST, PEM, STRIPE"), "{notes}");
+    assert!(notes.contains("`node w.js --password ***` has a secret"), "{notes}");
 }
 
 #[test]
-fn a_fixed_port_of_the_procfile_becomes_that_of_the_group() {
+fn fixed_procfile_port_is_replaced_by_the_group_port() {
     let procfile = ("Procfile", "web: gunicorn app:app -b 0.0.0.0:5000\n");
-    let [.., file] = said(&[("requirements.txt", "gunicorn"), procfile]);
+    let [.., file] = outputs(&[("requirements.txt", "gunicorn"), procfile]);
     assert!(file.contains("0.0.0.0:${port}") && !file.contains("5000"), "{file}");
 }
 
 #[test]
-fn flask_is_known_by_its_dependency_and_keeps_no_package_for_its_logs() {
+fn flask_package_is_not_mistaken_for_its_log_volume() {
     let compose = "services:\n  web:\n    build: .\n    volumes: ['logs:/var/log/quiz']\n";
-    let [create, _, file] = said(&[
+    let [create, _, file] = outputs(&[
         ("requirements.txt", "Flask==2.1.3\n"),
         ("wsgi.py", "from quiz import create_app\napp = create_app()\n"),
         ("quiz/__init__.py", ""),
@@ -94,21 +94,21 @@ fn flask_is_known_by_its_dependency_and_keeps_no_package_for_its_logs() {
 }
 
 /// Returns the command that creates the group, and the findings, for a project whose files git tracks.
-fn said_in_git(files: &[(&str, &str)]) -> [String; 2] {
+fn outputs_in_git(files: &[(&str, &str)]) -> [String; 2] {
     let (_root, directory) = project(files);
     for arguments in [["init", "--quiet"], ["add", "--all"]] {
         let status =
             std::process::Command::new("git").current_dir(&directory).args(arguments).status();
         assert!(status.unwrap().success());
     }
-    let proposal = propose(&directory, None, Wanted::Best).unwrap();
+    let proposal = propose(&directory, None, DockerfileChoice::Best).unwrap();
     let setup = setup(&proposal);
-    [setup.commands[0].clone(), proposal.findings(&setup).join("\n")]
+    [setup.commands[0].clone(), proposal.notes(&setup).join("\n")]
 }
 
 #[test]
-fn directory_with_migrations_is_not_persisted_and_that_of_uploads_is() {
-    let [create, _] = said_in_git(&[
+fn uploads_are_persisted_but_migrations_are_not() {
+    let [create, _] = outputs_in_git(&[
         ("config.ru", ""),
         ("config/application.rb", ""),
         ("db/migrate/001_setup.rb", ""),
@@ -120,42 +120,42 @@ fn directory_with_migrations_is_not_persisted_and_that_of_uploads_is() {
 
 #[test]
 fn directory_of_a_framework_is_narrowed_if_it_has_code() {
-    let [create, findings] = said_in_git(&[
+    let [create, notes] = outputs_in_git(&[
         ("config.ru", ""),
         ("config/application.rb", ""),
         ("storage/adapters/s3/client.rb", ""),
         ("storage/blobs/.keep", ""),
     ]);
     assert!(create.contains("--persist log,storage/blobs "), "{create}");
-    assert!(findings.contains("storage/adapters/s3/client.rb"), "{findings}");
+    assert!(notes.contains("storage/adapters/s3/client.rb"), "{notes}");
 }
 
 #[test]
-fn rewritten_directory_is_closed_and_other_rules_are_named() {
+fn rewritten_directory_is_closed_and_other_rules_are_reported() {
     let rules = "RewriteRule ^drafts/ index.php [L]\nRewriteRule ^data/(?!public) - [F]\n";
-    let [_, findings, file] =
-        said(&[("index.php", "<?php"), ("drafts/plan.txt", ""), (".htaccess", rules)]);
+    let [_, notes, file] =
+        outputs(&[("index.php", "<?php"), ("drafts/plan.txt", ""), (".htaccess", rules)]);
     assert!(
         file.lines().any(|line| line.starts_with("closed") && line.contains("\"drafts\"")),
         "{file}"
     );
-    assert!(findings.contains("nginx ignores .htaccess, line 2 `RewriteRule ^data/"), "{findings}");
+    assert!(notes.contains("nginx ignores .htaccess, line 2 `RewriteRule ^data/"), "{notes}");
 }
 
 #[test]
 fn ignored_uploads_are_kept_before_they_exist_and_at_any_depth() {
-    let [create, _] = said_in_git(&[("index.php", ""), (".gitignore", "/public/uploads\n")]);
+    let [create, _] = outputs_in_git(&[("index.php", ""), (".gitignore", "/public/uploads\n")]);
     assert!(create.contains("--persist public/uploads "), "{create}");
-    let [create, _] = said_in_git(&[
+    let [create, _] = outputs_in_git(&[
         ("index.php", ""),
         (".gitignore", "uploads/\n"),
         ("admin/uploads/a.jpg", ""),
     ]);
     assert!(create.contains("--persist admin/uploads "), "{create}");
-    let [create, findings] = said_in_git(&[
+    let [create, notes] = outputs_in_git(&[
         ("index.php", ""),
         (".gitignore", "/data/*\n!/data/views\n"),
         ("data/views/a.twig", ""),
     ]);
-    assert!(!create.contains("--persist") && findings.contains("data/views/a.twig"), "{findings}");
+    assert!(!create.contains("--persist") && notes.contains("data/views/a.twig"), "{notes}");
 }

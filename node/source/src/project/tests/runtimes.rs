@@ -5,7 +5,7 @@ use super::*;
 const NODE: &str = r#""scripts": {"start": "node server.js"}"#;
 
 fn text(files: &[(&str, &str)]) -> String {
-    proposed(files).0.text()
+    propose_for(files).0.to_toml()
 }
 
 #[test]
@@ -43,13 +43,13 @@ fn the_runtime_has_the_version_that_the_project_declares() {
         (&[("pom.xml", "<java.version>17</java.version>")], "java = \"17\"\nmaven = \"3\"\n"),
         (&[("go.mod", "module a\n\ngo 1.26.0"), ("main.go", "package main")], "go = \"1.26\"\n"),
     ];
-    for (files, wanted) in cases {
-        assert!(text(files).contains(&format!("[runtime]\n{wanted}")), "{}", text(files));
+    for (files, expected) in cases {
+        assert!(text(files).contains(&format!("[runtime]\n{expected}")), "{}", text(files));
     }
 }
 
 #[test]
-fn a_workspace_names_its_members_and_each_is_built_from_its_top() {
+fn workspace_lists_its_members_and_builds_each_from_the_root() {
     let (_root, top) = project(&[
         (
             "package.json",
@@ -60,14 +60,16 @@ fn a_workspace_names_its_members_and_each_is_built_from_its_top() {
         ("apps/api/package.json", &format!("{{{NODE}}}")),
         ("apps/site/package.json", r#"{"scripts": {"build": "vite build"}}"#),
     ]);
-    let refusal = propose(&top, None, Wanted::Best).unwrap_err().message;
+    let rejection = propose(&top, None, DockerfileChoice::Best).unwrap_err().message;
     assert!(
-        refusal.ends_with("one of: apps/api (Node.js), apps/site (a static site that npm builds)"),
-        "{refusal}"
+        rejection
+            .ends_with("one of: apps/api (Node.js), apps/site (a static site that npm builds)"),
+        "{rejection}"
     );
-    let of =
-        |member| parse(&propose(&top.join(member), None, Wanted::Best).unwrap().text()).unwrap();
-    let (api, site) = (of("apps/api"), of("apps/site").build.unwrap());
+    let definition_for = |member| {
+        parse(&propose(&top.join(member), None, DockerfileChoice::Best).unwrap().to_toml()).unwrap()
+    };
+    let (api, site) = (definition_for("apps/api"), definition_for("apps/site").build.unwrap());
     assert_eq!(api.spec.unwrap().run.command, ["env", "-C", "apps/api", "node", "server.js"]);
     assert_eq!(Vec::from_iter(api.runtime.tools.values()), ["22"]);
     assert_eq!((site.root, site.output().unwrap().as_str()), (2, "apps/site/dist"));
@@ -78,28 +80,28 @@ fn a_workspace_names_its_members_and_each_is_built_from_its_top() {
 }
 
 #[test]
-fn a_page_at_the_top_of_a_workspace_makes_a_site_only_on_request() {
+fn index_html_at_workspace_root_is_a_site_only_on_request() {
     let (_root, top) = project(&[
         ("package.json", r#"{"workspaces": ["api"]}"#),
         ("index.html", ""),
         ("api/package.json", &format!("{{{NODE}}}")),
     ]);
-    let refusal = propose(&top, None, Wanted::Best).unwrap_err().message;
-    assert!(refusal.contains("api (Node.js)"), "{refusal}");
-    let site = propose(&top, Some("static"), Wanted::Best).unwrap().text();
+    let rejection = propose(&top, None, DockerfileChoice::Best).unwrap_err().message;
+    assert!(rejection.contains("api (Node.js)"), "{rejection}");
+    let site = propose(&top, Some("static"), DockerfileChoice::Best).unwrap().to_toml();
     assert!(!site.contains("[run]"), "{site}");
 }
 
 #[test]
-fn the_build_and_the_database_are_those_for_production() {
+fn proposal_uses_the_production_build_and_database() {
     let pom = "spring-boot-starter-actuator <profile><id>war</id></profile> <profile>\n<id>prod</id></profile>";
-    let (spring, _) = proposed(&[
+    let (spring, _) = propose_for(&[
         ("pom.xml", pom),
         ("src/main/resources/config/application.yml", "base-path: /ops"),
     ]);
     assert!(
-        spring.text().contains(" -Pprod package")
-            && spring.probe().contains("/ops/health")
+        spring.to_toml().contains(" -Pprod package")
+            && spring.probe_summary().contains("/ops/health")
             && !spring.unknown().concat().contains("WAR")
     );
     let scripts = r#"{"scripts": {"build": "vite build --mode dev", "production": "vite build"}}"#;
@@ -133,11 +135,11 @@ fn the_build_and_the_database_are_those_for_production() {
 }
 
 #[test]
-fn dependencies_get_a_step_of_their_own_only_if_they_need_no_code_of_the_project() {
+fn install_step_is_separate_only_if_it_needs_no_project_code() {
     let node =
         |more: &str, lock| text(&[("package.json", &format!("{{{more} {NODE}}}")), (lock, "")]);
     let python = |list| text(&[("app.py", "app = Flask(__name__)"), ("requirements.txt", list)]);
-    for (text, is_apart) in [
+    for (text, is_separate) in [
         (node("", "package-lock.json"), true),
         (node("", "pnpm-lock.yaml"), true),
         (node("", "yarn.lock"), true),
@@ -149,7 +151,7 @@ fn dependencies_get_a_step_of_their_own_only_if_they_need_no_code_of_the_project
         (python("-r base.txt"), false),
     ] {
         assert!(parse(&text).unwrap().build.is_some());
-        assert_eq!(text.contains("\ninstall = "), is_apart, "{text}");
+        assert_eq!(text.contains("\ninstall = "), is_separate, "{text}");
     }
 }
 
@@ -168,7 +170,7 @@ fn a_lock_file_is_installed_by_its_own_tool() {
 }
 
 #[test]
-fn a_file_of_versions_means_the_same_however_it_is_saved() {
+fn version_files_are_read_in_any_encoding_and_notation() {
     let utf16 = |text: &str| {
         Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes))
     };
@@ -187,11 +189,11 @@ fn a_file_of_versions_means_the_same_however_it_is_saved() {
         let (_root, directory) =
             project(&[("package.json", &format!("{{{engines} {NODE}}}")), ("server.js", "PORT")]);
         std::fs::write(directory.join(name), bytes).unwrap();
-        let proposal = propose(&directory, None, Wanted::Best).unwrap();
+        let proposal = propose(&directory, None, DockerfileChoice::Best).unwrap();
         assert!(
-            proposal.text().contains(&format!("node = \"{version}\"")),
+            proposal.to_toml().contains(&format!("node = \"{version}\"")),
             "{name}: {}",
-            proposal.text()
+            proposal.to_toml()
         );
         let named = proposal.unused.concat();
         assert!(named.starts_with(unused) && named.is_empty() == unused.is_empty(), "{named}");
@@ -200,13 +202,22 @@ fn a_file_of_versions_means_the_same_however_it_is_saved() {
 
 #[test]
 fn the_version_and_the_extensions_of_php_come_from_composer() {
-    let of = |php: &str| {
+    let proposal_for = |php: &str| {
         let file = format!(
             r#"{{"require": {{"php": "{php}", "ext-json": "*", "ext-dom": "*", "ext-bcmath": "*"}}}}"#
         );
-        proposed(&[("index.php", ""), ("composer.json", &file)]).0
+        propose_for(&[("index.php", ""), ("composer.json", &file)]).0
     };
-    assert!(of(">=8.4").text().contains(r#"packages = ["php-bcmath", "php-xml"]"#));
-    assert!(of(">=8.4").warnings().concat().contains("needs PHP >=8.4, and Debian 12 has 8.2. "));
-    assert!(["^7.4|^8.0", "~8.1", ">=8.1 <9"].iter().all(|range| of(range).warnings().is_empty()));
+    assert!(proposal_for(">=8.4").to_toml().contains(r#"packages = ["php-bcmath", "php-xml"]"#));
+    assert!(
+        proposal_for(">=8.4")
+            .warnings()
+            .concat()
+            .contains("needs PHP >=8.4, and Debian 12 has 8.2. ")
+    );
+    assert!(
+        ["^7.4|^8.0", "~8.1", ">=8.1 <9"]
+            .iter()
+            .all(|range| proposal_for(range).warnings().is_empty())
+    );
 }

@@ -1,0 +1,134 @@
+//! Errors of the API.
+
+use axum::Json;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use baton_protocol::node::OperationError;
+use serde::{Deserialize, Serialize};
+
+use crate::exit::{CommandError, Exit};
+
+/// Error body of a request that failed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "Problem"))]
+pub struct ApiError {
+    /// Description, with the solution.
+    pub error: String,
+    /// Kind of the error.
+    pub kind: ApiErrorKind,
+}
+
+/// Kind of an error. Decides the HTTP status and the exit code of the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "ProblemKind"))]
+pub enum ApiErrorKind {
+    /// The request is malformed, or the mesh refuses it.
+    Refused,
+    /// Another rollout or change conflicts with the request.
+    Conflict,
+    /// The group is in a freeze window.
+    Frozen,
+    /// No majority of the voters can be reached.
+    NoQuorum,
+    /// The node handles too many requests, or is shutting down.
+    Busy,
+    /// The path or its subject does not exist.
+    Unknown,
+    /// The browser is not signed in.
+    Forbidden,
+}
+
+impl ApiError {
+    /// Creates an error of this kind.
+    pub fn new(kind: ApiErrorKind, error: impl ToString) -> Self {
+        Self { error: super::with_current_names(error), kind }
+    }
+
+    /// Creates an error about a malformed or refused request.
+    pub fn refused(error: impl ToString) -> Self {
+        Self::new(ApiErrorKind::Refused, error)
+    }
+
+    /// Creates an error about a subject that does not exist.
+    pub fn unknown(error: impl ToString) -> Self {
+        Self::new(ApiErrorKind::Unknown, error)
+    }
+
+    /// Creates an error about a node that cannot answer now.
+    pub fn busy(error: impl ToString) -> Self {
+        Self::new(ApiErrorKind::Busy, error)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = match self.kind {
+            ApiErrorKind::Refused => StatusCode::UNPROCESSABLE_ENTITY,
+            ApiErrorKind::Conflict | ApiErrorKind::Frozen => StatusCode::CONFLICT,
+            ApiErrorKind::NoQuorum | ApiErrorKind::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            ApiErrorKind::Forbidden => StatusCode::FORBIDDEN,
+            ApiErrorKind::Unknown => StatusCode::NOT_FOUND,
+        };
+        (status, Json(self)).into_response()
+    }
+}
+
+impl From<JsonRejection> for ApiError {
+    fn from(rejection: JsonRejection) -> Self {
+        Self::refused(rejection.body_text())
+    }
+}
+
+impl From<QueryRejection> for ApiError {
+    fn from(rejection: QueryRejection) -> Self {
+        Self::refused(rejection.body_text())
+    }
+}
+
+impl From<OperationError> for ApiError {
+    fn from(failure: OperationError) -> Self {
+        let kind = match &failure {
+            OperationError::Refused(_) => ApiErrorKind::Refused,
+            OperationError::Conflict(_) => ApiErrorKind::Conflict,
+            OperationError::Frozen(_) => ApiErrorKind::Frozen,
+            OperationError::NoQuorum(_) => ApiErrorKind::NoQuorum,
+            OperationError::Busy => ApiErrorKind::Busy,
+        };
+        Self::new(kind, failure)
+    }
+}
+
+impl From<ApiError> for CommandError {
+    fn from(error: ApiError) -> Self {
+        let exit = match error.kind {
+            ApiErrorKind::Refused | ApiErrorKind::Unknown | ApiErrorKind::Forbidden => {
+                Exit::Refused
+            }
+            ApiErrorKind::Conflict => Exit::Conflict,
+            ApiErrorKind::Frozen => Exit::Frozen,
+            ApiErrorKind::NoQuorum => Exit::NoQuorum,
+            ApiErrorKind::Busy => Exit::Error,
+        };
+        Self { message: error.error, exit }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_errors_map_to_exit_codes() {
+        let exit = |kind: &str| {
+            let body = serde_json::json!({"error": "", "kind": kind});
+            let error: ApiError = serde_json::from_value(body).unwrap();
+            CommandError::from(error).exit as u8
+        };
+        let kinds = ["refused", "unknown", "conflict", "no-quorum", "busy"];
+        assert_eq!(kinds.map(exit), [2, 2, 5, 6, 1]);
+    }
+}

@@ -1,0 +1,333 @@
+//! Entries in the list of problems, of which `baton status`, `baton doctor`, the page, the metrics and notifications are views.
+
+use std::fmt::{self, Display};
+
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
+use serde::{Deserialize, Serialize};
+
+use crate::fix::{Fix, ShellContext};
+use crate::view::{first_line, list_names};
+
+/// Number of servers from which their equal problems are one line.
+const MERGED_SERVERS_MIN: usize = 3;
+
+/// Problem that needs a person.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "Finding"))]
+pub struct Problem {
+    /// Kind of the problem.
+    pub kind: ProblemKind,
+    /// Urgency.
+    pub severity: Severity,
+    /// Server or group that the description is about, unless the description names it.
+    pub subject: Option<String>,
+    /// Group that is affected.
+    pub group: Option<String>,
+    /// Servers that have the problem. The description and the fixes are those of the first one.
+    pub servers: Vec<String>,
+    /// Text that tells this problem from others of the same kind, group and server, such as the path of a disk.
+    pub topic: String,
+    /// Time at which it was first seen, in seconds since 1970; missing in its first seconds.
+    pub since: Option<u64>,
+    /// Description.
+    pub problem: String,
+    /// Steps that help, the likeliest first.
+    pub fixes: Vec<Fix>,
+}
+
+/// Urgency of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// Users are affected, or nothing could be rolled back.
+    Critical,
+    /// Neither is known to be so.
+    Warning,
+}
+
+/// Changes of a problem that cause the events `problem` and `problem-ended`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventPolicy {
+    /// Beginning and end.
+    Both,
+    /// Only the end: the beginning has an event of its own.
+    End,
+    /// None: it has its own events, or only a person at the server could see it.
+    Neither,
+}
+
+macro_rules! kinds {
+    ($($(#[$attribute:meta])* $name:ident => $check:literal, $severity:ident, $announcement:ident;)*) => {
+        /// Kind of a problem.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+        #[serde(rename_all = "kebab-case")]
+        pub enum ProblemKind { $($(#[$attribute])* $name),* }
+
+        impl ProblemKind {
+            /// Returns the name of the check of `baton doctor`, which several kinds may share.
+            pub fn check(self) -> &'static str {
+                match self { $(Self::$name => $check),* }
+            }
+
+            /// Returns which of its changes are events.
+            pub fn announcement(self) -> EventPolicy {
+                match self { $(Self::$name => EventPolicy::$announcement),* }
+            }
+
+            fn severity(self) -> Severity {
+                match self { $(Self::$name => Severity::$severity),* }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// The daemon of the asked server does not run.
+    Daemon => "daemon", Warning, Neither;
+    /// A private file has a wrong owner or mode.
+    Permissions => "permissions", Warning, Neither;
+    /// The asked server is in no mesh.
+    Membership => "membership", Warning, Neither;
+    /// There is no leader.
+    Quorum => "quorum", Critical, Neither;
+    /// No voter may fail.
+    Voters => "voters", Warning, Neither;
+    /// The baton of a server is too old for the mesh.
+    Level => "level", Warning, Both;
+    /// The servers run different versions of baton.
+    Versions => "versions", Warning, Neither;
+    /// A server does not answer.
+    Silent => "connections", Warning, Neither;
+    /// A server accepts no connection from another one.
+    Connection => "connections", Warning, Both;
+    /// A server runs twice.
+    Copy => "copies", Warning, Both;
+    /// A clock is wrong.
+    Clock => "clocks", Warning, Both;
+    /// A disk is full, or nearly so.
+    Disk => "disks", Warning, Both;
+    /// A file differs from its release, and is not repaired yet.
+    Damage => "disks", Warning, Both;
+    /// A server may not take part in a group of its configuration.
+    RefusedGroup => "groups", Warning, Both;
+    /// Notifications cannot be sent.
+    Notifications => "notifications", Warning, Both;
+    /// A service is not ready, or was stopped.
+    Service => "services", Warning, Both;
+    /// A worker does not run, or ends again and again.
+    Worker => "services", Warning, Both;
+    /// A server gets no secrets.
+    Unadmitted => "services", Warning, Both;
+    /// A server differs from what its group needs.
+    Drift => "services", Warning, Both;
+    /// A service does not get a variable.
+    Variables => "variables", Warning, Both;
+    /// A unit is half given back.
+    Adoption => "adoptions", Warning, Both;
+    /// A server cannot fetch a release.
+    Transfer => "transfers", Warning, Both;
+    /// A balancer is lost, cannot be read, or has a wrong configuration.
+    Balancer => "balancer", Warning, Both;
+    /// nginx logs an error of its own.
+    Nginx => "balancer", Critical, Both;
+    /// A timer reboots the only balancer.
+    Reboots => "reboots", Warning, Neither;
+    /// A certificate is missing, or is not renewed.
+    Certificate => "certificates", Warning, End;
+    /// The site gives users no page, or one without its styles or scripts.
+    Site => "site", Critical, Both;
+    /// An alarm is on.
+    Alarm => "users", Critical, End;
+    /// A tenth of the requests fail.
+    Requests => "users", Critical, Both;
+    /// Servers run a release that they should not.
+    Release => "releases", Warning, Both;
+    /// A scheduled job fails, or does not run.
+    Job => "jobs", Warning, End;
+    /// A removed server holds a permit.
+    Permit => "permits", Warning, Both;
+    /// A rollout is paused, blocked or left half done.
+    Rollout => "rollouts", Warning, Neither;
+    /// The maintenance of a server has failed.
+    Maintenance => "maintenance", Warning, Neither;
+    /// Pushes are not deployed.
+    Follower => "follow", Warning, Both;
+    /// A kind that only a later version of baton knows.
+    #[serde(other)]
+    Other => "other", Warning, Neither;
+}
+
+impl Display for ProblemKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl ProblemKind {
+    /// Returns a problem whose description stands by itself.
+    pub fn with_message(self, problem: impl Display) -> Problem {
+        let (subject, group, servers, topic, since, fixes) = Default::default();
+        let problem = shorten(&problem.to_string(), REASON_BYTES_MAX);
+        Problem {
+            kind: self,
+            severity: self.severity(),
+            subject,
+            group,
+            servers,
+            topic,
+            since,
+            problem,
+            fixes,
+        }
+    }
+
+    /// Returns a problem whose subject is a server.
+    pub fn for_server(self, server: &str, problem: impl Display) -> Problem {
+        Problem { subject: Some(server.to_owned()), ..self.with_message(problem).on_server(server) }
+    }
+
+    /// Returns a problem whose subject is a group.
+    pub fn for_group(self, group: &str, problem: impl Display) -> Problem {
+        Problem { subject: Some(group.to_owned()), ..self.with_message(problem).in_group(group) }
+    }
+}
+
+impl Problem {
+    /// Names the server.
+    #[must_use]
+    pub fn on_server(self, server: &str) -> Self {
+        Self { servers: vec![server.to_owned()], ..self }
+    }
+
+    /// Names the group.
+    #[must_use]
+    pub fn in_group(self, group: &str) -> Self {
+        Self { group: Some(group.to_owned()), ..self }
+    }
+
+    /// Sets the topic.
+    #[must_use]
+    pub fn with_topic(self, topic: impl Display) -> Self {
+        Self { topic: shorten(&topic.to_string(), REASON_BYTES_MAX), ..self }
+    }
+
+    /// Adds a fix.
+    #[must_use]
+    pub fn with_fix(self, fix: Fix) -> Self {
+        self.with_fixes([fix])
+    }
+
+    /// Adds any number of fixes.
+    #[must_use]
+    pub fn with_fixes(mut self, fixes: impl IntoIterator<Item = Fix>) -> Self {
+        self.fixes.extend(fixes);
+        self
+    }
+
+    /// Returns a text that stays the same while the problem lasts.
+    pub fn id(&self) -> String {
+        format!(
+            "{}/{}/{}/{}",
+            self.kind,
+            self.group.as_deref().unwrap_or_default(),
+            self.servers.join(","),
+            self.topic
+        )
+    }
+
+    /// Makes one problem of the equal ones of many servers.
+    pub fn merge_similar(all: Vec<Self>) -> Vec<Self> {
+        let mut similar = Vec::<Vec<Self>>::new();
+        for problem in all {
+            let is_similar = |other: &Self| {
+                (other.kind, &other.group, &other.topic)
+                    == (problem.kind, &problem.group, &problem.topic)
+                    && !other.servers.is_empty()
+                    && !problem.servers.is_empty()
+                    && other.servers != problem.servers
+            };
+            match similar.iter_mut().find(|others| others.last().is_some_and(is_similar)) {
+                Some(others) => others.push(problem),
+                None => similar.push(vec![problem]),
+            }
+        }
+        for all in similar.iter_mut().filter(|all| all.len() >= MERGED_SERVERS_MIN) {
+            let others = all.split_off(1);
+            all[0].since = others.iter().filter_map(|other| other.since).chain(all[0].since).min();
+            all[0].servers.extend(others.into_iter().flat_map(|other| other.servers));
+        }
+        similar.concat()
+    }
+
+    /// Returns the sentence that names the servers after the first one, or nothing.
+    pub fn also_affected(&self) -> String {
+        match self.servers.as_slice() {
+            [_, others @ ..] if !others.is_empty() => {
+                format!(". Also affected are {}", list_names(others))
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// Returns the subject and the description in one line.
+    pub fn summary(&self) -> String {
+        let subject = match (self.kind, &self.subject) {
+            (_, None) => String::new(),
+            (ProblemKind::Silent, Some(server)) => format!("no answer from {server}: "),
+            (_, Some(subject)) => format!("{subject}: "),
+        };
+        format!("{subject}{}{}", first_line(&self.problem), self.also_affected())
+    }
+
+    /// Returns the summary with the first fix, and then each further fix.
+    pub fn lines(&self, reader: &ShellContext) -> Vec<String> {
+        let sentence = |fix: &Fix| {
+            let mut text = fix.to_text(reader);
+            if let Some(first) = text.get_mut(..1).filter(|_| !fix.parts(reader).0.is_empty()) {
+                first.make_ascii_uppercase();
+            }
+            text
+        };
+        let first = match self.fixes.first() {
+            None => self.summary(),
+            Some(fix) if fix.parts(reader).0.is_empty() => {
+                format!("{}: {}", self.summary(), sentence(fix))
+            }
+            Some(fix) => format!("{}. {}", self.summary(), sentence(fix)),
+        };
+        [first].into_iter().chain(self.fixes.iter().skip(1).map(sentence)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_problem_on_many_servers_is_one_line() {
+        let full = |number| {
+            ProblemKind::Disk.for_server(&format!("n{number}"), "full").with_fix(Fix::doctor())
+        };
+        assert_eq!(Problem::merge_similar((1..=2).map(full).collect()).len(), 2);
+        let [all] = Problem::merge_similar((1..=20).map(full).collect()).try_into().unwrap();
+        assert_eq!(
+            all.lines(&ShellContext::default()),
+            ["n1: full. Also affected are n2, n3, n4, n5 and 15 more: baton doctor"]
+        );
+    }
+
+    #[test]
+    fn unknown_problem_kind_parses_as_other() {
+        assert_eq!(serde_json::from_str::<ProblemKind>("\"weather\"").unwrap(), ProblemKind::Other);
+    }
+}

@@ -1,0 +1,183 @@
+//! Times and the progress of rollouts in words. The web page and the command line use the same ones.
+
+use core::cmp::Ordering;
+use core::fmt;
+
+use baton_rollout::cluster::blue_green::SwitchStep;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::{PlannedStage, RolloutState, RolloutView};
+
+/// Compares names of servers as people do: web2 comes before web10.
+pub fn compare_names(one: &str, other: &str) -> Ordering {
+    fn key(name: &str) -> (&str, usize, &str) {
+        (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
+    }
+    key(one).cmp(&key(other))
+}
+
+/// Returns a length of time, as exactly as people need it.
+pub fn format_duration(seconds: u64) -> String {
+    match seconds {
+        0..100 => format!("{seconds} s"),
+        100..6_000 => format!("{} min", (seconds + 30) / 60),
+        6_000..172_800 => format!("{} h", (seconds + 1_800) / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+impl fmt::Display for PlannedStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let noun = if self.servers == 1 { "server" } else { "servers" };
+        write!(f, "{} {noun}", self.servers)?;
+        self.share_of_users.iter().try_for_each(|share| write!(f, ", for {share} % of the users"))
+    }
+}
+
+impl RolloutView {
+    /// Names the rollout: "rollout of v2".
+    pub fn title(&self) -> String {
+        if let Some(names) = self.settings_only_change() {
+            return format!(
+                "{}change of {names}",
+                if self.back && !self.over { "rollback of the " } else { "" }
+            );
+        }
+        match (&self.previous, self.back && !self.over) {
+            (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
+            (Some(previous), false) if self.ordered_back => {
+                format!("rollback from {previous} to {}", self.version)
+            }
+            _ if self.restart => format!("restart of {}", self.version),
+            _ if self.catches_up => format!("catch-up with {}", self.version),
+            _ => format!("rollout of {}", self.version),
+        }
+    }
+
+    /// Returns the names of the settings that change, if the release stays the same.
+    pub fn settings_only_change(&self) -> Option<&str> {
+        self.settings.as_deref().filter(|_| self.restart)
+    }
+
+    /// Whether a blue-green rollout is before its switch.
+    pub fn is_before_switch(&self) -> bool {
+        self.switch == Some(SwitchStep::Preparing) && !self.back
+    }
+
+    /// Says how many servers have arrived.
+    pub fn describe_arrivals(&self) -> String {
+        let Self { arrived, total, .. } = self;
+        match self.previous.as_ref().filter(|_| self.back) {
+            Some(_) if self.restart => format!("{arrived} of {total} have the earlier settings"),
+            Some(previous) => format!("{arrived} of {total} on {previous} again"),
+            None if *total == 0 => "first installation".to_owned(),
+            None if self.is_before_switch() => {
+                format!("{} of {total} have green ready", self.prepared)
+            }
+            None => format!("{arrived} of {total} done"),
+        }
+    }
+
+    /// Names the current stage, if there are several, or the step of a blue-green rollout.
+    pub fn describe_stage(&self) -> Option<String> {
+        let stage = format!("stage {} of {}", self.stage, self.stages);
+        match (self.stages, self.share_of_users, self.switch) {
+            (0 | 1, _, None) => None,
+            (0 | 1, _, Some(SwitchStep::Preparing)) => Some("before the switch".to_owned()),
+            (0 | 1, _, Some(SwitchStep::Overlapping)) => Some("switching".to_owned()),
+            (0 | 1, _, Some(SwitchStep::Switched)) => Some("switched".to_owned()),
+            (_, None, _) => Some(stage),
+            (_, Some(share), _) => Some(format!("{stage} ({share} % of the users)")),
+        }
+    }
+
+    /// Says what a rollout under way waits for, if that is not a person.
+    pub fn waits_for(&self) -> Option<String> {
+        if !matches!(self.phase, RolloutState::Forward | RolloutState::RollingBack) {
+            return None;
+        }
+        let task = self.tasks.iter().find_map(|task| Some((&task.name, task.node.as_ref()?)));
+        let task = task.map(|(task, node)| format!("the task {task} on {node}"));
+        let soak = || {
+            self.soak_left_seconds
+                .map(|left| format!("the end of the soak, in {}", format_duration(left)))
+        };
+        let gates = || (!self.gates.is_empty()).then(|| "the gates".to_owned());
+        let servers = || match self.holders.as_slice() {
+            [] => None,
+            few @ ([_] | [_, _] | [_, _, _]) => Some(few.join(", ")),
+            many => Some(format!("{} servers", many.len())),
+        };
+        let copies = || self.spread.map(|_| "the release to arrive".to_owned());
+        let watch = || {
+            self.watch_left_seconds
+                .map(|left| format!("the end of the watch, in {}", format_duration(left)))
+        };
+        task.or_else(servers).or_else(soak).or_else(watch).or_else(gates).or_else(copies)
+    }
+
+    /// Describes the progress in one line.
+    pub fn describe_progress(&self) -> String {
+        let waits = self.waits_for().map(|what| format!("waits for {what}"));
+        let left = self.seconds_left.map(|left| format!("about {} left", format_duration(left)));
+        let parts = [Some(self.describe_arrivals()), self.describe_stage(), waits, left];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Number of servers that a sentence names. Further ones are counted.
+pub const LISTED_NAMES_MAX: usize = 4;
+
+/// Names a few servers, and counts the others.
+pub fn list_names<T: std::borrow::Borrow<str>>(names: &[T]) -> String {
+    match names.split_at_checked(LISTED_NAMES_MAX) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// Formats a number of bytes for people.
+pub fn format_bytes(count: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut value = count as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    let digits = usize::from(unit > 0);
+    format!("{value:.digits$} {}", UNITS.get(unit).unwrap_or(&"B"))
+}
+
+/// Returns the local time of a moment that is given in seconds since 1970.
+pub fn format_local_time(unix: u64) -> String {
+    let moment = i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok());
+    let local = moment.map(|it| it.to_zoned(TimeZone::system()));
+    local.map_or_else(|| unix.to_string(), |it| it.strftime("%F %T").to_string())
+}
+
+/// Returns the first line of a text.
+pub fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_in_names_are_sorted_by_value() {
+        let mut names = ["web10", "web2", "lb", "api11", "web1"];
+        names.sort_by(|a, b| compare_names(a, b));
+        assert_eq!(names, ["api11", "lb", "web1", "web2", "web10"]);
+    }
+
+    #[test]
+    fn long_times_are_rounded() {
+        assert_eq!(
+            [0, 99, 100, 7_000, 400_000].map(format_duration),
+            ["0 s", "99 s", "2 min", "2 h", "4 days"]
+        );
+    }
+}

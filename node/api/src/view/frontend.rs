@@ -1,0 +1,122 @@
+//! State of the balancers in front of a group.
+
+use std::collections::BTreeMap;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
+use baton_protocol::node::Node;
+use baton_rollout::cluster::balancers::Urgency;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::trusted_proxies::ProxyRestart;
+use serde::{Deserialize, Serialize};
+
+/// Balancers of a group that need attention, and their certificates.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[cfg_attr(feature = "schemas", schemars(rename = "FrontView"))]
+pub struct FrontendView {
+    /// Balancers that cannot be read, each with the reason and the remedy; known to the leader alone.
+    pub unread: BTreeMap<String, String>,
+    /// Balancers that are off by a person's word.
+    pub off: Vec<String>,
+    /// Balancers that were removed from the mesh, and not replaced.
+    pub lost: Vec<String>,
+    /// Each domain on each balancer.
+    pub certificates: Vec<CertificateView>,
+    /// Whether a balancer that no node reads checks the health path of whole servers; known to the leader alone.
+    pub checks_whole_servers: bool,
+    /// Whether users come by HTTPS to a balancer that baton reads.
+    pub is_https: bool,
+    /// Servers whose service does not believe the headers of each balancer before it has restarted.
+    pub lacking_proxies: Vec<String>,
+    /// Verdict on that restart.
+    pub proxy_restart: Option<ProxyRestart>,
+    /// Servers whose site in nginx is still that of baton 0.5; known to the leader alone, from level 6 on.
+    pub old_sites: Vec<String>,
+}
+
+/// Certificate of one domain on one balancer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct CertificateView {
+    /// Server of the balancer.
+    pub balancer: String,
+    /// Domain.
+    pub domain: String,
+    /// End of the certificate in seconds since 1970, if there is one.
+    pub valid_until: Option<u64>,
+    /// Reason why a person is needed, with the remedy.
+    pub problem: Option<String>,
+    /// Urgency of that problem.
+    pub urgency: Option<Urgency>,
+    /// Whether the balancer has looked since the last order that has named domains or balancers.
+    pub is_current: bool,
+}
+
+impl FrontendView {
+    pub(super) fn for_group(
+        local_node: &Node,
+        now: Instant,
+        (name, group): (&GroupName, &Group),
+    ) -> Self {
+        let (cluster, state) = (local_node.cluster(), &group.balancers);
+        let unread =
+            local_node.coordinator().map(|it| it.reports()).into_iter().flat_map(|reports| {
+                let all = reports.unreadable_watchers(now, cluster, (name, group)).into_iter();
+                all.map(move |node| {
+                    (cluster.node_name(node), reports.describe_unreadable(now, cluster, name, node))
+                })
+            });
+        let mut certificates = Vec::new();
+        for domain in group.domains() {
+            let named = group.settings.definition.iter().flat_map(|it| &it.balancers);
+            let first = certificates.len();
+            certificates.extend(named.map(|node| {
+                let report = state.certificates.get(node).map(|it| &it.report);
+                let known = report.and_then(|it| it.domains.get(domain));
+                let (urgency, problem) = known.and_then(|it| it.trouble.clone()).unzip();
+                CertificateView {
+                    balancer: cluster.node_name(*node),
+                    domain: domain.to_string(),
+                    valid_until: known.and_then(|it| it.valid_until).map(|it| it.0),
+                    problem,
+                    urgency,
+                    is_current: report.is_some_and(|it| it.answers >= state.asked_at),
+                }
+            }));
+            certificates
+                .split_at_mut(first)
+                .1
+                .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
+        }
+        let report = |node| local_node.coordinator()?.reports().service(now, cluster, name, node);
+        let site = local_node.coordinator().and_then(|leader| leader.reports().site(name, group));
+        let missing_proxies =
+            group.members_missing_proxies().map(|node| cluster.node_name(node)).collect_set();
+        let has_old_site = |node: &&NodeId| {
+            let report = local_node
+                .coordinator()
+                .and_then(|leader| leader.reports().fresh_report(now, cluster, **node));
+            report.is_some_and(|report| report.old_sites.contains(name))
+        };
+        let with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
+        Self {
+            old_sites: Vec::from_iter(
+                with_old_site.map(|node| cluster.node_name(*node)).collect_set(),
+            ),
+            is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
+            lacking_proxies: Vec::from_iter(missing_proxies),
+            proxy_restart: group.proxy_restart(),
+            checks_whole_servers: group
+                .counted()
+                .filter_map(report)
+                .any(|it| it.is_checked_as_whole),
+            unread: unread.collect_map(),
+            off: state.off.iter().map(|it| cluster.node_name(*it)).collect(),
+            lost: state.lost.iter().map(ToString::to_string).collect(),
+            certificates,
+        }
+    }
+}

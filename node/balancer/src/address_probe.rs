@@ -1,0 +1,138 @@
+//! Tries at the addresses of a server that has several. `protocol` chooses among them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use baton_base::id::NodeId;
+use baton_rollout::agent::address_choice::{self, AddressPreference, AddressProbe};
+use baton_rollout::agent::server_list::host_of;
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::slot::Slot;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::haproxy_config::handover::server_list_from_view;
+use baton_api::view::{BalancerView, NodeView};
+use baton_host::connection::identify_node;
+
+/// Time in which a port accepts a connection, with one retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Servers that are tried at once.
+const CONCURRENT_PROBES_MAX: usize = 32;
+
+/// Server as a node knows it.
+pub struct ProbeTarget<'a> {
+    /// Key that it must prove.
+    pub node: NodeId,
+    /// Addresses of its daemon, as `host:port`.
+    pub announced: Vec<&'a str>,
+    /// Ports that are needed there.
+    pub ports: Ports,
+}
+
+impl ProbeTarget<'_> {
+    /// Returns the place of the announced address at which this machine is to reach the server.
+    pub async fn choose_address(
+        &self,
+        current: Option<usize>,
+        preference: AddressPreference,
+    ) -> usize {
+        let in_use = current.and_then(|at| ip_of(self.announced.get(at)?));
+        let first_private = self
+            .announced
+            .iter()
+            .filter_map(|it| ip_of(it))
+            .find(|it| address_choice::is_private(*it));
+        let is_preferred = |ip: &IpAddr| {
+            preference == AddressPreference::KeepCurrent || first_private.is_none_or(|it| it == *ip)
+        };
+        // The usual case costs no proof.
+        let stays = match in_use.filter(is_preferred) {
+            _ if self.announced.len() < 2 => true,
+            Some(ip) => {
+                matches!(
+                    self.probe(ip).await,
+                    AddressProbe { has_service: true, has_agent: true, .. }
+                )
+            }
+            None => false,
+        };
+        if stays {
+            return current.unwrap_or(0);
+        }
+        let probes = join_all(self.announced.iter().map(|address| async move {
+            // A private address may belong to another machine here.
+            let (_, at) = identify_node(address).await.filter(|(node, _)| *node == self.node)?;
+            Some(self.probe(at.ip().to_canonical()).await)
+        }));
+        address_choice::choose(&probes.await, current, preference)
+    }
+
+    async fn probe(&self, ip: IpAddr) -> AddressProbe {
+        let accepts = |port| accepts_connection(ip, port);
+        let second = self.ports.for_slot(Slot::Second).filter(|_| self.ports.has_second_port());
+        let (first, second, agent) = tokio::join!(
+            accepts(self.ports.service),
+            accepts(second),
+            accepts(self.ports.agent_check)
+        );
+        AddressProbe {
+            ip,
+            has_service: first || second,
+            has_agent: agent || self.ports.agent_check.is_none(),
+        }
+    }
+}
+
+async fn accepts_connection(ip: IpAddr, port: Option<u16>) -> bool {
+    let Some(port) = port else { return false };
+    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect((ip, port))).await, Ok(Ok(_)))
+}
+
+fn ip_of(address: &str) -> Option<IpAddr> {
+    address.parse::<SocketAddr>().ok().map(|it| it.ip())
+}
+
+/// Gives each server of a view the address at which this machine reaches it. `is_in_use` says whether the balancer has a host already.
+pub(crate) async fn choose_addresses(
+    view: &mut BalancerView,
+    nodes: &[NodeView],
+    is_in_use: impl Fn(&str, &str) -> bool,
+) {
+    let (list, is_in_use) = (server_list_from_view(view, nodes), &is_in_use);
+    let probes = nodes.iter().filter_map(|node| {
+        let entry = list.get(&node.name.parse().ok()?)?;
+        let announced = Vec::from_iter(node.addresses.iter().map(String::as_str));
+        let current = announced.iter().position(|it| is_in_use(&node.name, host_of(it)));
+        let target = ProbeTarget { node: entry.node, announced, ports: entry.ports };
+        Some(async move {
+            (
+                &node.name,
+                node.addresses
+                    .get(target.choose_address(current, AddressPreference::KeepCurrent).await),
+            )
+        })
+    });
+    let chosen: Vec<_> = futures::stream::iter(Vec::from_iter(probes))
+        .buffer_unordered(CONCURRENT_PROBES_MAX)
+        .collect()
+        .await;
+    for (name, address) in chosen {
+        for server in
+            view.servers.iter_mut().filter(|it| it.name == it.slot.with_name(name).to_string())
+        {
+            server.host = address.map(|it| host_of(it).to_owned());
+        }
+    }
+}
+
+/// Returns whether the balancer beside this node has a server at a host, by the view that the node has given.
+pub(crate) fn hosts_in_use(view: &BalancerView) -> impl Fn(&str, &str) -> bool + use<> {
+    let servers = if view.read_here { view.servers.clone() } else { Vec::new() };
+    move |name, host| {
+        servers.iter().any(|server| server.name == name && server.host.as_deref() == Some(host))
+    }
+}

@@ -1,0 +1,230 @@
+//! Steps of the node for the certificates of one group: it looks where each domain leads, lets certbot ask, and says what is wrong.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use baton_base::id::GroupName;
+use baton_base::text::shorten;
+use baton_rollout::agent::certificate::{CertificateAttempts, DomainTarget, Validity};
+use baton_rollout::cluster::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
+use baton_rollout::domain::Domain;
+use serde::{Deserialize, Serialize};
+
+use super::{SiteGrant, certbot, challenge};
+use crate::haproxy_config::managed_upstream;
+use baton_api::view::format_local_time;
+use baton_files::file;
+use baton_host::clock;
+
+/// Time after an order in which nginx and the other balancers may not be ready for a challenge yet.
+const SETTLE_DURATION: Duration = Duration::from_secs(8);
+
+/// Pauses between two looks at where a domain leads. They grow to a twentieth of the time since the last order.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// Attempts for one domain, as the disk has them.
+#[derive(Default, Serialize, Deserialize)]
+struct AttemptRecord {
+    attempts: CertificateAttempts,
+    /// Reason why the last one has failed.
+    failure: Option<String>,
+}
+
+/// Last look at where a domain leads.
+#[derive(Clone, Copy)]
+struct DomainProbe {
+    at: Instant,
+    target: DomainTarget,
+    address: Option<IpAddr>,
+}
+
+/// State of the certificates of one group.
+pub struct CertificateManager {
+    group: GroupName,
+    file: PathBuf,
+    records: BTreeMap<Domain, AttemptRecord>,
+    probes: BTreeMap<Domain, DomainProbe>,
+    /// Time of the last order, or of this daemon's start.
+    requested_at: Instant,
+}
+
+impl CertificateManager {
+    /// Takes up the attempts of earlier daemons.
+    pub fn new(data_dir: &Path, group: &GroupName) -> Self {
+        let file = data_dir.join(managed_upstream::DIRECTORY).join(format!("{group}+attempts"));
+        let records = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        Self {
+            group: group.clone(),
+            file,
+            records: records.unwrap_or_default(),
+            probes: BTreeMap::new(),
+            requested_at: Instant::now(),
+        }
+    }
+
+    /// Returns the domains for which certbot was asked, and the file that has them.
+    pub fn into_record(self) -> (Vec<Domain>, PathBuf) {
+        (self.records.into_keys().collect(), self.file)
+    }
+
+    /// Ends all pauses, because a person has asked.
+    pub fn reset_backoff(&mut self) {
+        self.requested_at = Instant::now();
+        self.probes.clear();
+        self.records.values_mut().for_each(|it| it.attempts.reset_backoff());
+    }
+
+    /// Takes the next step for a domain. Returns its state; `None` if that is about to change.
+    pub async fn step(
+        &mut self,
+        grant: &SiteGrant,
+        domain: &Domain,
+    ) -> Result<Option<CertificateState>, String> {
+        let [pair, _] = grant.certificate_files(&self.group, domain);
+        // The removal of the group must also find a certificate that another group has got.
+        if !self.records.contains_key(domain) && certbot::certificate_files(domain).chain.exists() {
+            self.records.insert(domain.clone(), AttemptRecord::default());
+            self.store()?;
+        }
+        let validity = pair.read_for(domain).map(|it| it.validity);
+        let valid_until = validity.map(|it| it.until);
+        if validity.is_some_and(|it| it.urgency(clock::wall()).is_none()) {
+            self.probes.remove(domain);
+            if let Some(record) = self.records.get_mut(domain) {
+                record.attempts.reset_backoff();
+                record.failure = None;
+            }
+            return Ok(Some(CertificateState { valid_until, trouble: None }));
+        }
+        let group = &self.group.clone();
+        let (urgency, fix) = match grant.domains.has_own_certificate {
+            true => (
+                Urgency::Overdue,
+                format!("Give a new one: baton group set {group} --certificate FILE"),
+            ),
+            false => {
+                let Some(probe) = self.probe(domain).await? else { return Ok(None) };
+                if self.attempt(domain, probe.target, validity).await? {
+                    return Ok(None);
+                }
+                self.blocker(grant, domain, probe)
+            }
+        };
+        let urgency = validity.and_then(|it| it.urgency(clock::wall())).unwrap_or(urgency);
+        let problem = match valid_until {
+            Some(end) if urgency == Urgency::Expired => {
+                format!("the certificate of {domain} has expired on {}", format_local_time(end.0))
+            }
+            Some(end) => format!(
+                "the certificate of {domain} ends on {}, and is not renewed",
+                format_local_time(end.0)
+            ),
+            None => format!("{domain} has no certificate yet"),
+        };
+        Ok(Some(CertificateState {
+            valid_until,
+            trouble: Some((urgency, shorten(&format!("{problem}. {fix}"), TROUBLE_BYTES_MAX))),
+        }))
+    }
+
+    /// Returns where a domain leads; `None` if it is too early to believe that this is not here.
+    async fn probe(&mut self, domain: &Domain) -> Result<Option<DomainProbe>, String> {
+        let interval =
+            (self.requested_at.elapsed() / 20).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        let probe = match self.probes.get(domain).copied() {
+            Some(last) if last.at.elapsed() < interval => last,
+            last => {
+                let (target, address) = challenge::probe_domain(domain)
+                    .await
+                    .map_err(|error| format!("{}: {error}", challenge::WEBROOT))?;
+                if target == DomainTarget::Here
+                    && last.is_some_and(|it| it.target != DomainTarget::Here)
+                {
+                    self.records.entry(domain.clone()).or_default().attempts.reset_backoff();
+                }
+                DomainProbe { at: Instant::now(), target, address }
+            }
+        };
+        self.probes.insert(domain.clone(), probe);
+        let is_settled = probe.at.duration_since(self.requested_at) >= SETTLE_DURATION;
+        Ok((is_settled || matches!(probe.target, DomainTarget::Here | DomainTarget::Nowhere))
+            .then_some(probe))
+    }
+
+    /// Lets certbot ask the authority if that is due. Returns whether it was.
+    async fn attempt(
+        &mut self,
+        domain: &Domain,
+        target: DomainTarget,
+        before: Option<Validity>,
+    ) -> Result<bool, String> {
+        let record = self.records.entry(domain.clone()).or_default();
+        if !record.attempts.is_due(clock::wall(), target) {
+            return Ok(false);
+        }
+        record.attempts.record(clock::wall());
+        record.failure = Some("baton was stopped while certbot ran".to_owned());
+        self.store()?;
+        let is_new = || {
+            certbot::certificate_files(domain)
+                .read_for(domain)
+                .is_some_and(|it| Some(it.validity) != before)
+        };
+        let failure = match certbot::obtain(domain).await {
+            Ok(()) => {
+                (!is_new()).then(|| "certbot has kept what it has: certbot certificates".to_owned())
+            }
+            Err(reason) => Some(reason),
+        };
+        match &failure {
+            Some(why) => {
+                tracing::warn!(group = %self.group, %domain, why, "the certificate authority gives no certificate")
+            }
+            None => tracing::info!(group = %self.group, %domain, "there is a new certificate"),
+        }
+        self.records.entry(domain.clone()).or_default().failure = failure;
+        self.store().map(|()| true)
+    }
+
+    /// Says why certbot gets no certificate now.
+    fn blocker(&self, grant: &SiteGrant, domain: &Domain, probe: DomainProbe) -> (Urgency, String) {
+        let (group, record) = (&self.group, challenge::dns_record(domain));
+        let address = probe.address.map(|it| it.to_string()).unwrap_or_default();
+        let failure = self.records.get(domain).and_then(|it| it.failure.as_deref());
+        let failure = failure.unwrap_or("the attempts of this hour are used up");
+        let follows = "and the certificate follows by itself";
+        match probe.target {
+            DomainTarget::Nowhere => {
+                (Urgency::Awaited, format!("Set this record in DNS, {follows}: {record}"))
+            }
+            DomainTarget::Elsewhere => (
+                Urgency::Awaited,
+                format!(
+                    "It leads to {address}, which does not pass challenges to this balancer. If that is a balancer of {group}, open tcp/80 between the two. Otherwise set this record in its place, {follows}: {record}"
+                ),
+            ),
+            DomainTarget::Unreachable => (
+                Urgency::Overdue,
+                format!(
+                    "It leads to {address}, which takes no connection at port 80, and the last attempt has failed: {failure}. Open tcp/80 and tcp/443 there, or set this record, {follows}: {record}"
+                ),
+            ),
+            DomainTarget::Here => (
+                Urgency::Overdue,
+                format!(
+                    "The last attempt has failed: {failure}. Details are in /var/log/letsencrypt. baton tries again by itself; to hurry that: baton group set {group} --domain {}",
+                    grant.domains.describe().replace(' ', "")
+                ),
+            ),
+        }
+    }
+
+    fn store(&self) -> Result<(), String> {
+        let text = serde_json::to_string(&self.records).map_err(|it| it.to_string())?;
+        file::replace(&self.file, &text)
+            .map_err(|error| format!("{}: {error}", self.file.display()))
+    }
+}

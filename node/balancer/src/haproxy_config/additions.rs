@@ -1,0 +1,170 @@
+//! Lines and options that a person has added to a backend that baton writes. They stay when baton writes it again.
+
+use super::canary::MARKER;
+use super::health_check::belongs_to_check;
+use super::syntax::{split_comment, words};
+use baton_api::view::BalancerView;
+
+/// Settings that baton writes, unless a person has chosen another value.
+pub const DEFAULTS: [&str; 2] = ["balance roundrobin", "option redispatch 1"];
+
+/// Lines for a balancer that no node reads.
+pub const UNWATCHED_LINES: [&str; 2] =
+    ["# no node of the mesh reads this HAProxy", "option http-server-close"];
+
+/// Pause between two questions to an agent. Each drain waits half of it on average. It is also the time limit for two round trips.
+pub const AGENT_INTERVAL: [&str; 2] = ["agent-inter", "500ms"];
+
+/// The same in a backend from before version 0.4.0. It stays, because its servers may be far from their balancer.
+const LEGACY_AGENT_INTERVAL: [&str; 2] = ["agent-inter", "1s"];
+
+/// Options of baton's `default-server`. A person's come after them, and so count.
+const SERVER_DEFAULTS: [[&str; 2]; 6] = [
+    ["weight", "100"],
+    ["inter", "1s"],
+    ["fall", "3"],
+    ["rise", "2"],
+    AGENT_INTERVAL,
+    ["init-addr", "last,libc,none"],
+];
+
+/// Options of one server that baton writes, and whether each takes a value.
+const SERVER_OPTIONS: [(&str, bool); 4] =
+    [("check", false), ("agent-check", false), ("agent-port", true), ("agent-send", true)];
+
+/// Options that are meant for one server alone, so that a new server does not get them.
+const PER_SERVER_OPTIONS: [(&str, bool); 6] = [
+    ("addr", true),
+    ("id", true),
+    ("weight", true),
+    ("cookie", true),
+    ("backup", false),
+    ("disabled", false),
+];
+
+/// Lines of a backend as it is now, by their kind.
+#[derive(Debug, Default)]
+pub struct BackendAdditions<'a> {
+    settings: Vec<&'a str>,
+    default_servers: Vec<&'a str>,
+    /// Servers that baton has written, also those that have left the group.
+    members: Vec<&'a str>,
+    /// Servers of a person, such as one for a maintenance page.
+    custom_servers: Vec<&'a str>,
+}
+
+impl<'a> BackendAdditions<'a> {
+    /// Sorts the lines between the markers of a backend.
+    pub fn from_lines(current: &[&'a str], view: &BalancerView) -> Self {
+        let (mut additions, mut previous) = (Self::default(), "");
+        for line in current {
+            let text = line.trim();
+            let is_generated = DEFAULTS.contains(&text)
+                || text == UNWATCHED_LINES[0]
+                || [previous, text] == UNWATCHED_LINES
+                || belongs_to_check(text)
+                || line.ends_with(MARKER);
+            match words(line).next() {
+                _ if text.is_empty() || is_generated => {}
+                Some("backend") => {}
+                Some("default-server") => additions.default_servers.push(line),
+                Some("server") if is_member(line, view) => additions.members.push(line),
+                Some("server") => additions.custom_servers.push(line),
+                _ => additions.settings.push(line),
+            }
+            previous = text;
+        }
+        additions
+    }
+
+    /// Returns whether a person has chosen another value for one of the [`DEFAULTS`].
+    pub fn overrides(&self, default: &str) -> bool {
+        let name = Vec::from_iter(words(default).take(words(default).count() - 1));
+        self.settings.iter().any(|line| {
+            words(line).skip_while(|it| *it == "no").take(name.len()).eq(name.iter().copied())
+        })
+    }
+
+    pub fn settings(&self) -> impl Iterator<Item = String> {
+        self.settings.iter().map(ToString::to_string)
+    }
+
+    pub fn servers(&self) -> impl Iterator<Item = String> {
+        self.custom_servers.iter().map(ToString::to_string)
+    }
+
+    /// Returns baton's `default-server` with a person's options, and further such lines.
+    pub fn default_servers(&self, is_http2: bool) -> impl Iterator<Item = String> {
+        let (code, comment) = split_comment(self.default_servers.first().unwrap_or(&""));
+        let mut added = Vec::from_iter(code.split_whitespace().skip(1));
+        let has = |pair: [&str; 2]| added.windows(2).any(|it| it == pair);
+        let is_legacy = has(LEGACY_AGENT_INTERVAL) && !has(AGENT_INTERVAL);
+        let defaults = SERVER_DEFAULTS.map(|option| {
+            if is_legacy && option == AGENT_INTERVAL { LEGACY_AGENT_INTERVAL } else { option }
+        });
+        for pair in defaults {
+            if let Some(at) = added.windows(2).position(|it| it == pair) {
+                added.drain(at..at + 2);
+            }
+        }
+        let mut all = self.default_servers.iter().chain(&self.members).flat_map(|line| words(line));
+        let is_chosen = all.any(|it| matches!(it, "proto" | "alpn"))
+            || self.settings.iter().any(|line| words(line).eq(["mode", "tcp"]));
+        if is_http2 && !is_chosen {
+            added.extend(["proto", "h2"]);
+        }
+        let line = append_words(
+            format!("    default-server {}", defaults.concat().join(" ")),
+            &added,
+            comment,
+        );
+        [line].into_iter().chain(self.default_servers.iter().skip(1).map(ToString::to_string))
+    }
+
+    /// Returns baton's line for a server with the options that a person has added to it. A new server gets those of the last one.
+    pub fn with_options(&self, line: String) -> String {
+        let name = words(&line).nth(1).unwrap_or_default().to_owned();
+        let existing = self.members.iter().find(|it| words(it).nth(1) == Some(&name));
+        let Some(current) = existing.or(self.members.last()) else { return line };
+        let (code, comment) = split_comment(current);
+        let added = without_options(code.split_whitespace().skip(3), &SERVER_OPTIONS);
+        if existing.is_some() {
+            return append_words(line, &added, comment);
+        }
+        let mut shared = without_options(added.iter().copied(), &PER_SERVER_OPTIONS);
+        if added.contains(&"cookie") {
+            shared.extend(["cookie", &name]);
+        }
+        append_words(line, &shared, "")
+    }
+}
+
+/// Returns whether baton has written this server. One that has left the group is known by its agent, or in a group without agents by its check.
+fn is_member(line: &str, view: &BalancerView) -> bool {
+    let has = |word: &str| words(line).skip(3).any(|it| it == word);
+    let lacks_agents = view.servers.iter().any(|it| it.agent_port.is_none());
+    view.servers.iter().any(|it| words(line).nth(1) == Some(&it.name))
+        || has("agent-send")
+        || (lacks_agents && words(line).nth(3) == Some("check") && !has("backup"))
+}
+
+/// Returns the words that belong to none of these options.
+fn without_options<'a>(
+    mut words: impl Iterator<Item = &'a str>,
+    options: &[(&str, bool)],
+) -> Vec<&'a str> {
+    let mut left = Vec::new();
+    while let Some(word) = words.next() {
+        match options.iter().find(|(name, _)| *name == word) {
+            Some((_, true)) => drop(words.next()),
+            Some((_, false)) => {}
+            None => left.push(word),
+        }
+    }
+    left
+}
+
+fn append_words(line: String, words: &[&str], comment: &str) -> String {
+    let added = words.iter().copied().chain([comment]).filter(|it| !it.is_empty());
+    added.fold(line, |line, word| format!("{line} {word}"))
+}

@@ -1,0 +1,421 @@
+//! `--apply`: changes the configuration of a running HAProxy, and takes the change back if it harms the service.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_rollout::agent::balancer::AgentCheckState;
+
+use super::handover::hand_over;
+use super::installation::HaProxyInstallation;
+use super::trial::{RELOAD_TIMEOUT, ReloadOutcome, ReloadTrial};
+use super::{EditedConfig, HaProxyRequest, managed_upstream, node_setup, settings, socket, syntax};
+use crate::haproxy_checks::HealthSnapshot;
+use crate::state_file;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::systemctl::systemctl;
+use baton_api::view::BalancerView;
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::config::{self, BalancerKind};
+use baton_host::keys::MeshFile;
+
+/// Default of `--reload`. It starts no HAProxy that is stopped: another program may be the balancer here.
+pub const DEFAULT_RELOAD_COMMAND: &str = "systemctl try-reload-or-restart haproxy";
+
+/// Times that the backend is written if the group changes meanwhile, as just after a restart of its daemons.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Result of a change.
+pub struct BalancerApplyReport {
+    /// Name of the group's backend.
+    pub backend: String,
+    /// Whether the text of the file is another one than before.
+    pub changed: bool,
+    /// Whether a frontend names the backend.
+    pub used: bool,
+    /// Problems that a person should mend.
+    pub warnings: Vec<String>,
+    /// All of this, for people.
+    pub message: String,
+}
+
+/// Change of one file.
+struct ConfigChange<'a> {
+    context: &'a ClientContext,
+    request: &'a HaProxyRequest,
+    haproxy: HaProxyInstallation,
+    /// Text of the file, and state of HAProxy, before the change.
+    original: String,
+    before: Option<HealthSnapshot>,
+    socket: Option<PathBuf>,
+    /// Whether HAProxy was seen to load the new text.
+    is_loaded: bool,
+    warnings: Vec<String>,
+}
+
+/// Writes the backend into the file, lets HAProxy load it, and lets the node read HAProxy.
+pub async fn apply(
+    context: &ClientContext,
+    request: &HaProxyRequest,
+    file: &Path,
+) -> Result<BalancerApplyReport, CommandError> {
+    // Only the node of this data directory can be given the backend.
+    let is_local = matches!(MeshFile::read_mesh_id(&context.data_dir), Ok(Some(_)));
+    let lock = is_local.then(|| managed_upstream::lock(&context.data_dir)).transpose();
+    let _lock = lock
+        .map_err(|error| CommandError::error(format!("{}: {error}", context.data_dir.display())))?;
+    let (client, group, haproxy) =
+        (&context.client, &request.group, HaProxyInstallation::for_file(file)?);
+    let original = haproxy.read()?;
+    let (mut view, socket) =
+        request.fetch_view_and_socket(context, &haproxy, &original, None).await?;
+    node_setup::check_kind(&view, BalancerKind::Haproxy)?;
+    let (was_read, reads) =
+        (view.read_here, view.read_here || node_setup::can_configure_node(context));
+    let other_socket = socket.clone().filter(|socket| *socket != view.socket);
+    if reads {
+        check_socket(context, &haproxy, &view, socket.as_deref()).await?;
+    }
+    let before = snapshot(socket.as_deref()).await;
+    let (is_loaded, warnings) = (false, Vec::new());
+    let mut change =
+        ConfigChange { context, request, haproxy, original, before, socket, is_loaded, warnings };
+    let mut notes = Vec::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let current = change.haproxy.read()?;
+        let edited = request.edit_file(context, &change.haproxy, &current, &view).await?;
+        notes.extend(edited.notes.iter().cloned());
+        change.load(&view, &edited.backend, &current, &edited.text).await?;
+        if reads {
+            // A node that reads a silent HAProxy would block all rollouts of the group.
+            change.check_responds(&view).await?;
+            let backends =
+                [std::slice::from_ref(&edited.backend), &edited.extra_backends].concat().join("+");
+            let edit = |text: &str| {
+                config::edit::with_balancer(text, group, &backends, other_socket.as_deref())
+            };
+            node_setup::configure_node(context, edit).await?;
+            node_setup::wait_until_seen(client, &view).await?;
+            node_setup::wait_until_reported(client, group).await?;
+        }
+        (view, _) = request
+            .fetch_view_and_socket(context, &change.haproxy, &edited.text, Some(&view))
+            .await?;
+        // The backend is known by now, also if several have the group's servers.
+        let again = HaProxyRequest { backend: Some(edited.backend.clone()), ..request.clone() };
+        if again.edit_file(context, &change.haproxy, &edited.text, &view).await?.text == edited.text
+        {
+            if reads && is_local {
+                notes.extend(hand_over(context, request, &change.haproxy, (&view, &edited)).await?);
+            }
+            return Ok(change.report(file, EditedConfig { notes, ..edited }, reads && !was_read));
+        }
+    }
+    Err(CommandError::error(format!(
+        "the servers of {group} are still changing: repeat this command"
+    )))
+}
+
+async fn snapshot(socket: Option<&Path>) -> Option<HealthSnapshot> {
+    HealthSnapshot::read(socket?).await.ok()
+}
+
+/// Refuses a configuration whose HAProxy the node could not read.
+async fn check_socket(
+    context: &ClientContext,
+    haproxy: &HaProxyInstallation,
+    view: &BalancerView,
+    socket: Option<&Path>,
+) -> Result<(), CommandError> {
+    let (file, node_socket) = (haproxy.file.display(), view.socket.display());
+    let Some(socket) = socket else {
+        // The state of the servers lies beside the socket, and SELinux lets HAProxy read it only in its own directory.
+        let advised = if Path::new("/sys/fs/selinux/enforce").exists() {
+            "/var/lib/haproxy/stats"
+        } else {
+            "/run/haproxy.sock"
+        };
+        return Err(CommandError::refused(format!(
+            "{file} has no stats socket with a path, and baton reads HAProxy there. Nothing was changed. Add this line to its \
+             section global, and repeat this command: stats socket {advised} mode 600 level operator"
+        )));
+    };
+    if socket == view.socket {
+        return Ok(());
+    }
+    let status = context.client.status().await?;
+    let reads_any = status
+        .groups
+        .iter()
+        .any(|group| group.watchers.iter().any(|it| Some(it) == status.node.as_ref()));
+    let process = async |socket| snapshot(Some(socket)).await.map(|checks| checks.pid);
+    let (known, new) = (process(&view.socket).await, process(socket).await);
+    let socket = socket.display();
+    match known {
+        Some(_) if known == new => Ok(()),
+        Some(_) if reads_any => Err(CommandError::refused(format!(
+            "baton is connected to the HAProxy at {node_socket}, and {file} is for another one, at {socket}. baton connects to only one \
+             HAProxy on a server. Nothing was changed"
+        ))),
+        _ if node_setup::can_configure_node(context) => Ok(()),
+        _ => Err(CommandError::refused(format!(
+            "this node looks for HAProxy at {node_socket}, but its stats socket is {socket}. Nothing was changed. Write haproxy = \
+             \"{socket}\" under [balancer] in the node's configuration, restart the node, and repeat this command"
+        ))),
+    }
+}
+
+impl ConfigChange<'_> {
+    /// Writes the new text, and tries it.
+    async fn load(
+        &mut self,
+        view: &BalancerView,
+        backend: &str,
+        current: &str,
+        after: &str,
+    ) -> Result<(), CommandError> {
+        let running = snapshot(self.socket.as_deref()).await;
+        if current != after {
+            self.ensure_state_file(view, after)?;
+            self.haproxy.write(after)?;
+        } else if !running
+            .as_ref()
+            .is_some_and(|running| is_missing_servers(running, backend, view))
+        {
+            return Ok(());
+        }
+        reload(self.reload_command())?;
+        self.warnings.clear();
+        let Some(socket) =
+            self.socket.as_deref().filter(|_| running.is_some() || self.haproxy.is_running())
+        else {
+            self.warnings.push(
+                "baton sees no HAProxy with a stats socket here, so the new backend was not tried"
+                    .to_owned(),
+            );
+            return Ok(());
+        };
+        let (client, before) = (&self.context.client, self.before.as_ref());
+        let trial = ReloadTrial { client, view, socket, backend, before };
+        let check_duration = settings::check_duration(&self.haproxy.full_text(after), backend);
+        self.context.print_progress(|| format!("waiting {check_duration:?} for HAProxy's checks"));
+        match trial.run(running.map(|it| it.pid), check_duration).await {
+            ReloadOutcome::Passed(warnings) => (self.is_loaded, self.warnings) = (true, warnings),
+            ReloadOutcome::Harmful(failure) => {
+                return Err(self.restore(&trial, after, &failure).await);
+            }
+            ReloadOutcome::NotLoaded => {
+                let reason =
+                    format!("no new process of HAProxy has answered within {RELOAD_TIMEOUT:?}");
+                if self.reload_command() == DEFAULT_RELOAD_COMMAND {
+                    return Err(not_loaded(&format!(
+                        "{reason}; for the cause: journalctl -u haproxy"
+                    )));
+                }
+                // A person's own command may leave the reload to something else.
+                self.warnings.push(format!("{reason}, so the new backend was not tried"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the old text back after the new one has taken a healthy server down. Returns the error of the command.
+    async fn restore(&self, trial: &ReloadTrial<'_>, tried: &str, failure: &str) -> CommandError {
+        let (file, backend) = (self.haproxy.file.display(), trial.backend);
+        let explanation = format!(
+            "{failure}, although its service is ready and HAProxy had it up before. The backend {backend} probably has a check that \
+             the service does not pass, such as one without its host name. Correct or remove that check, or --httpchk"
+        );
+        if tried == self.original {
+            return CommandError::error(format!(
+                "{explanation}. {file} had this text already, so there is no old one to restore"
+            ));
+        }
+        let running = snapshot(Some(trial.socket)).await.map(|checks| checks.pid);
+        let (text, outcome) = match self.load_original(trial.view, tried).await {
+            Ok(text) if text == self.original => (text, format!("The old {file} is restored")),
+            Ok(text) => (
+                text,
+                format!(
+                    "HAProxy refuses the old {file}, so the backend is written without --httpchk"
+                ),
+            ),
+            Err(failed) => {
+                return CommandError::error(format!(
+                    "{explanation}. The old {file} could not be restored, so that check is still in use: {}",
+                    failed.message
+                ));
+            }
+        };
+        let check_duration = settings::check_duration(&self.haproxy.full_text(&text), backend);
+        match trial.run(running, check_duration).await {
+            ReloadOutcome::Passed(_) => {
+                CommandError::refused(format!("{explanation}. {outcome} and loaded"))
+            }
+            ReloadOutcome::Harmful(failure) => CommandError::error(format!(
+                "{explanation}. {outcome}, but with it {failure}, too: the file has changes that HAProxy had not loaded yet"
+            )),
+            ReloadOutcome::NotLoaded => CommandError::error(format!(
+                "{explanation}. {outcome}, but HAProxy has not loaded it: reload HAProxy now"
+            )),
+        }
+    }
+
+    /// Writes and loads the old text, and returns it. If a person has deleted the backend that a frontend names, that text is not
+    /// valid by itself. The new backend without `--httpchk` then takes its place.
+    async fn load_original(
+        &self,
+        view: &BalancerView,
+        tried: &str,
+    ) -> Result<String, CommandError> {
+        let mut text = self.original.clone();
+        if let Err(rejection) = self.haproxy.write(&text) {
+            let plain = HaProxyRequest { httpchk: None, ..self.request.clone() };
+            text = plain.edit_file(self.context, &self.haproxy, &text, view).await?.text;
+            if text == tried {
+                return Err(rejection);
+            }
+            self.haproxy.write(&text)?;
+        }
+        reload(self.reload_command()).map(|()| text)
+    }
+
+    /// Creates the server-state file if the text names it. With `zero-warning`, HAProxy refuses the text otherwise.
+    fn ensure_state_file(&self, view: &BalancerView, text: &str) -> Result<(), CommandError> {
+        let path = &view.state_file;
+        if self.socket.is_none() || !text.contains(&*path.to_string_lossy()) {
+            return Ok(());
+        }
+        let failed =
+            |error| CommandError::error(format!("{} cannot be provided: {error}", path.display()));
+        if path.parent().is_some_and(Path::is_dir) {
+            state_file::create(path).map_err(failed)?;
+        }
+        if node_setup::can_configure_node(self.context) {
+            state_file::create_at_boot(path, &self.request.group).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    fn reload_command(&self) -> &str {
+        self.request.reload.as_deref().unwrap_or(DEFAULT_RELOAD_COMMAND)
+    }
+
+    async fn check_responds(&self, view: &BalancerView) -> Result<(), CommandError> {
+        let snapshot = HealthSnapshot::read(self.socket.as_ref().unwrap_or(&view.socket)).await;
+        snapshot
+            .map(drop)
+            .map_err(|reason| not_loaded(&format!("HAProxy does not answer: {reason}")))
+    }
+
+    fn report(
+        &self,
+        file: &Path,
+        edited: EditedConfig,
+        begins_to_read: bool,
+    ) -> BalancerApplyReport {
+        let EditedConfig {
+            text,
+            backend,
+            extra_backends: further,
+            notes: remarks,
+            warnings: edit_warnings,
+        } = edited;
+        let (name, after) = (backend.as_str(), text.as_str());
+        let (before, whole) = (self.original.as_str(), self.haproxy.full_text(after));
+        let state = match (before == after, self.is_loaded) {
+            (true, false) => "is unchanged",
+            (true, true) => "is unchanged, and was loaded",
+            (false, false) => "was written",
+            (false, true) => "was written and loaded",
+        };
+        let mut message = format!("{}: backend {name} {state}", file.display());
+        if begins_to_read {
+            message += &format!(
+                "; from now on, baton reads this HAProxy ([balancer] in {DEFAULT_CONFIG})"
+            );
+        }
+        message.extend(remarks.iter().map(|remark| format!("\n{remark}")));
+        message.extend(further.iter().map(|other| {
+            format!("\nbackend {other} has the same servers, and is drained with it")
+        }));
+        let limited = self.socket.as_ref().filter(|socket| socket::is_limited(&self.haproxy.files, after, socket)).map(|socket| {
+            format!("the stats socket {} has level user, which hides what canaries need. Give it level operator", socket.display())
+        });
+        let warnings = [
+            self.warnings.clone(),
+            edit_warnings,
+            Vec::from_iter(limited),
+            config_warnings(&whole, name, [before, after]),
+        ]
+        .concat();
+        message.extend(warnings.iter().map(|warning| format!("\nwarning: {warning}")));
+        let (changed, used) = (before != after, syntax::is_used(&whole, name));
+        BalancerApplyReport { backend, changed, used, warnings, message }
+    }
+}
+
+/// Returns whether HAProxy runs without a server or an agent that its file has, as after a reload that failed.
+fn is_missing_servers(running: &HealthSnapshot, backend: &str, view: &BalancerView) -> bool {
+    !view.servers.iter().all(|server| {
+        running.servers.iter().any(|checked| {
+            let has_agent =
+                checked.status.agent != AgentCheckState::Missing || server.agent_port.is_none();
+            checked.backend == backend && checked.name.to_string() == server.name && has_agent
+        })
+    })
+}
+
+/// Returns the problems that the configuration shows by itself.
+fn config_warnings(whole: &str, name: &str, [before, after]: [&str; 2]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(tool) = syntax::managing_tool(after).filter(|_| before != after) {
+        warnings.push(format!(
+            "{tool} seems to manage this file, and would undo the change. Copy the backend {name} into your template"
+        ));
+    }
+    if systemctl(&["is-active", "haproxy"]).is_ok()
+        && systemctl(&["is-enabled", "haproxy"]).is_err()
+    {
+        warnings.push("HAProxy does not start at boot: systemctl enable haproxy".to_owned());
+    }
+    if whole.lines().any(|line| syntax::words(line).take(2).eq(["frontend", name])) {
+        warnings.push(format!(
+            "the frontend {name} has the name of the backend, which HAProxy refuses from version 3.3 on. Rename the frontend"
+        ));
+    }
+    if !syntax::is_used(whole, name) && !syntax::has_dynamic_target(whole) {
+        warnings.push(format!(
+            "no frontend names this backend. Add to your frontend: default_backend {name}"
+        ));
+    }
+    warnings
+}
+
+fn not_loaded(reason: &str) -> CommandError {
+    CommandError::error(format!(
+        "the configuration was written but not loaded: {reason}\nStart or reload HAProxy yourself, and repeat this command. If \
+         HAProxy does not run as haproxy.service here, name the command that reloads it with --reload"
+    ))
+}
+
+fn reload(command: &str) -> Result<(), CommandError> {
+    run_reload(command).map_err(|reason| not_loaded(&reason))
+}
+
+/// Runs the command that makes HAProxy load its configuration, without a shell.
+pub(super) fn run_reload(command: &str) -> Result<(), String> {
+    if command == DEFAULT_RELOAD_COMMAND && systemctl(&["is-active", "haproxy"]).is_err() {
+        return Err("haproxy.service does not run, and baton does not start it".to_owned());
+    }
+    let failed = |reason: String| format!("{command}: {reason}");
+    let mut args = command.split_whitespace();
+    let program = args.next().ok_or_else(|| failed("an empty command".to_owned()))?;
+    let output = Command::new(program).args(args).output();
+    let output = output.map_err(|error| failed(error.to_string()))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(failed(format!("{} {}", output.status, stderr.trim())))
+}

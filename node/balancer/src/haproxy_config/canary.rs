@@ -1,0 +1,116 @@
+//! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
+
+use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::slot::Slot;
+
+use super::settings::inherited_defaults;
+use super::syntax::{backend_range, keyword};
+use baton_api::view::BalancerView;
+
+/// Comment that marks these lines, so that they can be replaced in a backend that somebody else wrote.
+pub const MARKER: &str = " # added by baton";
+
+/// Keywords with which a backend binds users to servers already.
+const STICKY_KEYWORDS: [&str; 3] = ["cookie", "stick", "use-server"];
+
+/// Returns the configuration in which the backend `name` has those of these lines that its group needs.
+pub fn update_lines(config: &str, name: &str, view: &BalancerView, with_cookie: bool) -> String {
+    let mut lines: Vec<_> = config.lines().collect();
+    let Some(section) = backend_range(&lines, name) else { return config.to_owned() };
+    let whole = lines.clone();
+    let mut backend: Vec<_> =
+        lines.drain(section.clone()).filter(|it| !it.ends_with(MARKER)).collect();
+    let mut desired = Vec::new();
+    let has_canaries = view.strategy == RolloutStrategy::Canary;
+    if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
+        let defaults = inherited_defaults(&whole, section.start);
+        let all: Vec<_> = defaults.iter().chain(&backend).collect();
+        let mode = all
+            .iter()
+            .rfind(|it| keyword(it) == "mode")
+            .and_then(|it| it.split_whitespace().nth(1));
+        let settings: Vec<_> = all.iter().map(|it| keyword(it)).collect();
+        if !settings.contains(&"load-server-state-from-file") {
+            desired.push("load-server-state-from-file local".to_owned());
+            desired.push(format!("server-state-file-name {}", view.state_file.display()));
+        }
+        if has_canaries
+            && with_cookie
+            && mode != Some("tcp")
+            && !STICKY_KEYWORDS.iter().any(|word| settings.contains(word))
+        {
+            desired.extend(cookie_rules(view));
+        }
+    }
+    let desired: Vec<_> = desired.iter().map(|line| format!("    {line}{MARKER}")).collect();
+    let end =
+        backend.iter().rposition(|it| keyword(it) == "server").map_or(backend.len(), |at| at + 1);
+    backend.splice(end..end, desired.iter().map(String::as_str));
+    lines.splice(section.start..section.start, backend);
+    lines.join("\n") + "\n"
+}
+
+/// Returns rules that keep each user on one server.
+///
+/// HAProxy's own `cookie` names only the server. With it, all earlier users of a server would return to it when it has become
+/// a canary: half of them in a group of two. So this cookie also says whether the server was a canary, which HAProxy knows by
+/// the weight. Other users of that server are balanced anew, and so are those of a server that drains.
+fn cookie_rules(view: &BalancerView) -> Vec<String> {
+    let cookie = format!("baton-{}", view.group);
+    let mut rules = vec![
+        format!("http-request set-var(txn.baton_sent) req.cook({cookie})"),
+        "http-response set-var(txn.baton) srv_name".to_owned(),
+    ];
+    for name in view.servers.iter().map(|server| &server.name) {
+        let (sent, weight) = ("var(txn.baton_sent) -m str", format!("srv_uweight({name})"));
+        rules.extend([
+            format!(
+                "use-server {name} if {{ {sent} {name} }} {{ {weight} ge 100 }} || {{ {sent} {name}:canary }} {{ {weight} gt 0 }}"
+            ),
+            format!(
+                "http-response set-var(txn.baton) str({name}:canary) if {{ srv_name -m str {name} }} {{ {weight} 1:99 }}"
+            ),
+        ]);
+    }
+    rules.extend([
+        // No cookie is set if the user has it already, if no server has answered, or if the answer is for shared caches.
+        "acl baton_skip var(txn.baton_sent),strcmp(txn.baton) -m int eq 0".to_owned(),
+        "acl baton_served var(txn.baton) -m found".to_owned(),
+        "acl baton_skip res.hdr(cache-control) -m beg -i public s-maxage".to_owned(),
+        format!(
+            "http-response add-header Set-Cookie \"{cookie}=%[var(txn.baton)]; Path=/; HttpOnly\" if baton_served !baton_skip"
+        ),
+        // A shared cache would hand the same cookie to everybody.
+        "http-response add-header Cache-Control private if baton_served !baton_skip".to_owned(),
+    ]);
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = "defaults\n  mode http\nbackend api\n  cookie A\nbackend shop\n  server web1 a:80\n\n# stats\nlisten stats\n";
+
+    fn view(strategy: RolloutStrategy) -> BalancerView {
+        BalancerView { group: "web".to_owned(), strategy, ..BalancerView::default() }
+    }
+
+    #[test]
+    fn lines_are_added_and_removed_with_the_strategy() {
+        let with = update_lines(CONFIG, "shop", &view(RolloutStrategy::Canary), true);
+        assert!(
+            with.contains("a:80\n    load-server-state") && with.contains("Set-Cookie"),
+            "{with}"
+        );
+        assert_eq!(update_lines(&with, "shop", &view(RolloutStrategy::Canary), true), with);
+        assert_eq!(update_lines(&with, "shop", &view(RolloutStrategy::Rolling), true), CONFIG);
+    }
+
+    #[test]
+    fn custom_settings_take_precedence() {
+        let own = CONFIG.replace("mode http", "load-server-state-from-file global");
+        assert_eq!(update_lines(&own, "api", &view(RolloutStrategy::Canary), true), own);
+        assert_eq!(update_lines(&own, "shop", &view(RolloutStrategy::Canary), false), own);
+    }
+}

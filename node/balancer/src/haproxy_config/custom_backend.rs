@@ -1,0 +1,276 @@
+//! A backend that somebody else wrote: baton only adds what its servers need to be drained.
+
+use std::collections::BTreeMap;
+
+use baton_base::collect::CollectTree as _;
+use baton_rollout::slot::Slot;
+
+use super::additions::AGENT_INTERVAL;
+use super::server_lines::{BackendParser, BackendSection, GroupRelation, ServerLine};
+use super::settings::inherited_defaults;
+use super::syntax::{append_words, raw_words, with_word_at, words};
+use baton_api::view::BalancerServer;
+
+/// Line that baton cannot handle.
+pub struct UnsupportedLine {
+    /// Position in the whole configuration.
+    pub at: usize,
+    pub reason: String,
+}
+
+/// New lines of a backend.
+pub struct RewrittenBackend {
+    pub lines: Vec<String>,
+    /// New name of each server that has got the name of its node, by its old one.
+    pub renames: BTreeMap<String, String>,
+}
+
+/// Returns a backend in which each server of the group has the name of its node, and an agent-check. The group's main backend also gets
+/// all nodes, and checks: only there does a trial notice a check that does harm.
+pub fn rewrite(
+    parser: &BackendParser<'_>,
+    backend: &BackendSection<'_>,
+    is_main: bool,
+) -> Result<RewrittenBackend, UnsupportedLine> {
+    let is_missing = |node: &&BalancerServer| !backend.has_node(node);
+    let nodes = parser.view.servers.iter().filter(is_missing);
+    let new = Vec::from_iter(nodes.clone().filter(|it| is_main && it.slot == Slot::First));
+    let template =
+        backend.members().rfind(|(_, node)| node.slot == Slot::First).map(|(server, _)| server);
+    if !new.is_empty() {
+        if let Some((server, reason)) = backend.first_unclear() {
+            return Err(UnsupportedLine { at: server.at, reason: reason.to_owned() });
+        }
+        if let Some(server) = template.filter(|it| it.is_conditional) {
+            return Err(UnsupportedLine {
+                at: server.at,
+                reason: format!(
+                    "it stands under a condition, so add the line of {} yourself",
+                    join_names(&new)
+                ),
+            });
+        }
+    }
+    // Without weights of 100, HAProxy cannot send a small share of the requests to a server. Present weights stay, and all
+    // servers get the same.
+    let has_no_weights = backend.servers.iter().all(|it| it.options().value("weight").is_none());
+    let (names, mut lines) = (new_names(backend, &new)?, Vec::new());
+    for (at, text) in
+        backend.lines.clone().zip(parser.lines.get(backend.lines.clone()).unwrap_or_default())
+    {
+        let Some(server) = backend.servers.iter().find(|it| it.at == at) else {
+            lines.push((*text).to_owned());
+            continue;
+        };
+        let mut new_lines = vec![(
+            names
+                .get(server.name)
+                .map_or_else(|| (*text).to_owned(), |it| with_word_at(text, 1, it)),
+            server.node(),
+        )];
+        let mut has_relative_port = false;
+        if let GroupRelation::Member(node, address) = &server.relation {
+            has_relative_port = address.relative_port.is_some();
+            let second_line = |line: &str, first: &BalancerServer, host: &str| {
+                let second = nodes
+                    .clone()
+                    .find(|node| node.name == Slot::Second.with_name(&first.name).to_string())?;
+                Some((
+                    copy_server_line(backend, line, second, &format!("{host}:{}", second.port?)),
+                    Some(second),
+                ))
+            };
+            new_lines.extend(second_line(text, node, &address.before_port));
+            for first in new.iter().filter(|_| template.is_some_and(|it| it.at == at)) {
+                let reason = || format!("{} has announced no address", first.name);
+                let (host, port) = first
+                    .host
+                    .as_ref()
+                    .zip(first.port)
+                    .ok_or_else(|| UnsupportedLine { at, reason: reason() })?;
+                let port = address
+                    .relative_port
+                    .clone()
+                    .filter(|_| first.port == node.port)
+                    .unwrap_or_else(|| port.to_string());
+                let line = copy_server_line(
+                    backend,
+                    text,
+                    first,
+                    format!("{host}:{port}").trim_end_matches(':'),
+                );
+                let other = second_line(&line, first, host);
+                new_lines.extend([(line, Some(*first))].into_iter().chain(other));
+            }
+        }
+        for (line, node) in &new_lines {
+            let port = has_relative_port && node.is_some_and(|it| it.slot == Slot::First);
+            let completed = add_drain_options(
+                parser,
+                server,
+                line,
+                *node,
+                NeededOptions { check: is_main, weight: has_no_weights, port },
+            );
+            lines.push(completed.map_err(|reason| UnsupportedLine { at, reason })?);
+        }
+    }
+    // HAProxy takes a new server for available until its first check, although its service may not listen yet.
+    let mut settings = inherited_defaults(parser.lines, backend.lines.start)
+        .into_iter()
+        .chain(lines.iter().map(String::as_str));
+    let is_chosen = settings.any(|line| words(line).any(|it| it == "redispatch"));
+    drop(settings);
+    if lines.len() > backend.lines.len() && !is_chosen {
+        lines.insert(1, "    option redispatch 1".to_owned());
+    }
+    Ok(RewrittenBackend { lines, renames: names })
+}
+
+fn join_names(nodes: &[&BalancerServer]) -> String {
+    Vec::from_iter(nodes.iter().map(|it| it.name.as_str())).join(", ")
+}
+
+/// Returns the new name of each server that needs one. The node beside HAProxy finds a server by the name of its node.
+fn new_names(
+    backend: &BackendSection<'_>,
+    new: &[&BalancerServer],
+) -> Result<BTreeMap<String, String>, UnsupportedLine> {
+    let mut name_owners: BTreeMap<&str, &str> = BTreeMap::new();
+    // Of two servers that lead to one node, the one that has its name keeps it.
+    for (server, node) in backend.members() {
+        if server.name == node.name || !name_owners.contains_key(node.name.as_str()) {
+            name_owners.insert(&node.name, server.name);
+        }
+    }
+    // Each branch of a condition may have a line for the node.
+    let owns_name = |server: &ServerLine<'_>, node: &BalancerServer| {
+        server.is_conditional || name_owners.get(node.name.as_str()) == Some(&server.name)
+    };
+    let is_needed =
+        |name: &str| name_owners.contains_key(name) || new.iter().any(|it| it.name == name);
+    let conflicts = |server: &&ServerLine<'_>| {
+        is_needed(server.name) && !server.node().is_some_and(|node| owns_name(server, node))
+    };
+    if let Some(ServerLine { at, name, .. }) = backend.servers.iter().find(conflicts) {
+        return Err(UnsupportedLine {
+            at: *at,
+            reason: format!(
+                "it has the name of the node {name}, but another address or port. Correct it, or rename the server"
+            ),
+        });
+    }
+    let renamed = backend
+        .members()
+        .filter(|(server, node)| server.name != node.name && owns_name(server, node));
+    Ok(renamed.map(|(server, node)| (server.name.to_owned(), node.name.clone())).collect_map())
+}
+
+/// Returns a line for a new node, or for the second slot of the same node. Options stay, unless they concern only the original.
+fn copy_server_line(
+    backend: &BackendSection<'_>,
+    line: &str,
+    new: &BalancerServer,
+    address: &str,
+) -> String {
+    let indent = line.strip_suffix(line.trim_start()).unwrap_or_default();
+    let (mut copy, mut words) =
+        (format!("{indent}server {} {address}", new.name), raw_words(line).skip(3));
+    while let Some(word) = words.next() {
+        match (word, new.slot) {
+            ("cookie", slot) => {
+                let second = format!("{}-2", words.next().unwrap_or_default());
+                let mut value = slot.pick([new.name.clone(), second]);
+                while backend
+                    .servers
+                    .iter()
+                    .any(|server| server.options().value("cookie") == Some(&value))
+                {
+                    value.push('_');
+                }
+                copy += &format!(" cookie {value}");
+            }
+            ("addr" | "agent-addr", Slot::First) | ("port", Slot::Second) => drop(words.next()),
+            ("id" | "track" | "agent-port" | "agent-send", _) => drop(words.next()),
+            ("backup" | "disabled", Slot::First) | ("agent-check" | "no-check", _) => {}
+            _ => copy += &format!(" {word}"),
+        }
+    }
+    copy
+}
+
+/// Options that a line gets unless it has them.
+struct NeededOptions {
+    check: bool,
+    weight: bool,
+    /// Port for the check, which an address without one needs.
+    port: bool,
+}
+
+/// Returns a line at the place of `server` with everything that a drain of this node needs.
+fn add_drain_options<'a>(
+    parser: &BackendParser<'_>,
+    server: &ServerLine<'a>,
+    line: &'a str,
+    node: Option<&BalancerServer>,
+    needed: NeededOptions,
+) -> Result<String, String> {
+    let (options, mut added) = (server.options_for_line(line), Vec::new());
+    // HAProxy refuses a check beside `track`.
+    if let Some(node) = node.filter(|_| {
+        needed.check && options.flag("check").is_none() && options.value("track").is_none()
+    }) {
+        added.push("check".to_owned());
+        added.extend(
+            node.port
+                .filter(|_| needed.port && options.value("port").is_none())
+                .map(|port| format!("port {port}")),
+        );
+    }
+    added.extend(needed.weight.then(|| "weight 100".to_owned()));
+    let Some((node, port)) = node.and_then(|it| Some((it, it.agent_port?))) else {
+        return Ok(append_words(line, &added));
+    };
+    // HAProxy ends a line at an empty word.
+    if options
+        .with_variables()
+        .any(|word| parser.variables.expand(word).is_none_or(|it| it.is_empty()))
+        && options.flag("agent-check").is_none()
+    {
+        return Err("an option has a variable that may be empty, or stand for several words. Write the options out".to_owned());
+    }
+    let (instance, queried) =
+        (node.slot.with_name(&parser.view.group).to_string(), parser.queried_instance(&options));
+    let is_at_port = options.value("agent-port").and_then(|it| parser.variables.expand(it))
+        == Some(port.to_string());
+    let has_agent = options.flag("agent-check") == Some(true);
+    let is_of_group = queried
+        .as_ref()
+        .is_some_and(|agent_send| agent_send.split(':').next() == Some(&parser.view.group));
+    if has_agent && !is_at_port && !is_of_group {
+        return Err(format!(
+            "it has an agent-check of its own, and HAProxy asks only one agent. Remove it, so that baton can add its own at port {port}"
+        ));
+    }
+    // A person may have chosen to go by the agent of another group.
+    let is_queried =
+        queried.is_some_and(|agent_send| agent_send == instance || (has_agent && !is_of_group));
+    let required = [
+        (has_agent, "agent-check".to_owned()),
+        (is_at_port, format!("agent-port {port}")),
+        (has_agent || options.value("agent-inter").is_some(), AGENT_INTERVAL.join(" ")),
+        (is_queried, format!("agent-send \"{instance}\\n\"")),
+    ];
+    // HAProxy would ask the agent at the address of the check.
+    let is_elsewhere =
+        !has_agent && ["addr", "agent-addr"].iter().any(|it| options.value(it).is_some());
+    let address = node
+        .host
+        .as_ref()
+        .filter(|_| is_elsewhere)
+        .map(|host| format!("agent-addr {}", host.trim_matches(['[', ']'])));
+    added.extend(
+        required.into_iter().filter(|(is_set, _)| !is_set).map(|(_, words)| words).chain(address),
+    );
+    Ok(append_words(line, &added))
+}

@@ -1,0 +1,480 @@
+//! Change of a configuration's text that gives a group its backend. Reads and writes no file.
+
+use std::ops::Range;
+
+use baton_base::id::GroupName;
+use baton_rollout::slot::Slot;
+
+use super::custom_backend::{self, UnsupportedLine};
+use super::files::{SurroundingFiles, normalize_line_endings};
+use super::health_check::{HealthCheck, sets_check_kind};
+use super::server_lines::{BackendParser, BackendSection, GroupRelation, HostResolver, ServerLine};
+use super::{backend, canary, markers, references, settings, syntax};
+use baton_api::view::BalancerView;
+use baton_files::text_file::to_display_text;
+
+/// Backend that a person wants for a group.
+#[derive(Clone, Debug)]
+pub struct HaProxyRequest {
+    /// Group whose servers the backend contains.
+    pub group: GroupName,
+    /// Name of the backend. Without one, it is the backend that has the group's servers, or else the name of the group.
+    pub backend: Option<String>,
+    /// Path, or method and path, for an HTTP check in a backend that baton writes.
+    pub httpchk: Option<String>,
+    /// Whether a backend that baton writes speaks HTTP/2 to its servers, even if their release is not probed by gRPC.
+    pub http2: bool,
+    /// Whether a group with canaries gets no cookie.
+    pub no_cookie: bool,
+    /// Command that makes HAProxy load its configuration; `None` if the backend is only shown.
+    pub reload: Option<String>,
+}
+
+impl HaProxyRequest {
+    pub(super) fn backend_name(&self) -> &str {
+        self.backend.as_deref().unwrap_or(self.group.as_str())
+    }
+}
+
+/// Everything that decides a change.
+#[derive(Clone, Copy)]
+pub struct BackendEdit<'a> {
+    /// Wishes of the person.
+    pub request: &'a HaProxyRequest,
+    /// Rest of the configuration.
+    pub files: &'a SurroundingFiles,
+    /// Servers of the group.
+    pub view: &'a BalancerView,
+    /// Names of all groups of the mesh.
+    pub groups: &'a [String],
+    /// Source of the addresses of hosts.
+    pub lookup: HostResolver<'a>,
+}
+
+/// Changed file.
+#[derive(Debug, Default)]
+pub struct EditedConfig {
+    /// New text, with LF as the end of each line.
+    pub text: String,
+    /// Name of the group's backend.
+    pub backend: String,
+    /// Other backends that send to the same service, and are drained with it.
+    pub extra_backends: Vec<String>,
+    /// Changes that a person should know of.
+    pub notes: Vec<String>,
+    /// Problems that a person should mend.
+    pub warnings: Vec<String>,
+}
+
+impl BackendEdit<'_> {
+    /// Returns the file with the group's backend.
+    ///
+    /// # Errors
+    /// The backend is ambiguous, or has a line that baton cannot handle.
+    pub fn apply_to(&self, before: &str) -> Result<EditedConfig, String> {
+        let (name, before) = (self.request.backend_name(), normalize_line_endings(before));
+        // This refuses a group whose servers have no port, also for a backend that somebody else wrote.
+        backend::render(name, self.view, &HealthCheck::default())?;
+        let mut edited =
+            EditedConfig { text: before, backend: name.to_owned(), ..EditedConfig::default() };
+        match self.with_parsed(&edited.text, |config| self.choose_backend(config))? {
+            Some(found) => {
+                self.extend_custom_backend(&mut edited, &found, true)?;
+                let ignored = format!(
+                    "--httpchk has no effect on the backend {found}, which baton has not written"
+                );
+                edited.warnings.extend(self.request.httpchk.as_ref().map(|_| ignored));
+                edited.backend = found;
+            }
+            None => edited.text = self.with_generated_backend(&edited.text)?,
+        }
+        edited.text =
+            canary::update_lines(&edited.text, &edited.backend, self.view, !self.request.no_cookie);
+        let (extra, warnings) = self
+            .with_parsed(&edited.text, |config| self.find_extra_backends(config, &edited.backend));
+        edited.warnings.extend(warnings);
+        for name in extra {
+            match self.extend_custom_backend(&mut edited, &name, false) {
+                Ok(()) => edited.extra_backends.push(name),
+                Err(reason) => edited.warnings.push(format!(
+                    "the backend {name} is not drained, so its requests fail during restarts. {reason}"
+                )),
+            }
+        }
+        self.add_other_groups(&mut edited)?;
+        Ok(edited)
+    }
+
+    /// Runs `work` on the whole configuration, with this text of the file.
+    fn with_parsed<T>(&self, file_text: &str, work: impl FnOnce(&ParsedConfig<'_>) -> T) -> T {
+        let (whole, variables, start) =
+            (self.files.full_text(file_text), self.files.variables(file_text), self.files.offset());
+        let lines = Vec::from_iter(whole.lines());
+        let reading = BackendParser {
+            lines: &lines,
+            variables: &variables,
+            view: self.view,
+            lookup: self.lookup,
+        };
+        let own = start..start + file_text.lines().count();
+        work(&ParsedConfig {
+            backends: reading.backends(),
+            parser: reading,
+            whole: &whole,
+            file_range: own,
+            files: self.files,
+        })
+    }
+
+    /// Returns the backend of somebody else that is the group's; `None` if baton is to write one.
+    fn choose_backend(&self, config: &ParsedConfig<'_>) -> Result<Option<String>, String> {
+        let (name, group) = (self.request.backend_name(), &self.view.group);
+        let named = config.backends.iter().find(|it| it.name == name);
+        let is_used = syntax::is_used(config.whole, name);
+        // Another backend may have the same servers, such as one for administrators.
+        let is_generated = is_used && named.is_none_or(|it| it.is_generated);
+        let requested = if is_generated { Some(name) } else { self.request.backend.as_deref() };
+        let custom = || config.backends.iter().filter(|it| !it.is_generated);
+        let serves_group = |backend: &&BackendSection<'_>| {
+            let mut firsts = self.view.servers.iter().filter(|it| it.slot == Slot::First);
+            // A backend may have only some of the servers on purpose.
+            let is_known =
+                requested.is_some() || config.agent_target(backend) == AgentTarget::ThisGroup;
+            requested.is_none_or(|it| it == backend.name)
+                && firsts.clone().any(|it| backend.has_node(it))
+                && (is_known || firsts.all(|it| backend.has_node(it)))
+        };
+        // Sites that share their servers have a backend each.
+        let rank = |candidate: &BackendSection<'_>| {
+            let tracks = custom().any(|other| {
+                other.members().next().is_some() && config.tracks(candidate, other.name)
+            });
+            (
+                config.agent_target(candidate),
+                candidate.name == self.view.backend,
+                syntax::is_used(config.whole, candidate.name),
+                !tracks,
+                candidate.name == *group,
+            )
+        };
+        let mut found =
+            Vec::from_iter(custom().filter(serves_group).filter(|it| config.is_in_edited_file(it)));
+        let best = found.iter().map(|it| rank(it)).max();
+        found.retain(|it| Some(rank(it)) == best);
+        match found[..] {
+            [.., other, last] if other.name == last.name => Err(config.unsupported_line_message(
+                last.lines.start,
+                "the file has two backends of this name",
+            )),
+            [.., other, last] => Err(format!(
+                "the backends {} and {} both have the servers of {group}: name one with --backend",
+                other.name, last.name
+            )),
+            [only]
+                if requested.is_none() && config.agent_target(only) == AgentTarget::OtherGroup =>
+            {
+                Err(format!(
+                    "the backend {0} has the servers of {group}, but its agent-check asks for something else. To use it all the same, add \
+                 --backend {0}. For a new one: --backend {group}",
+                    only.name
+                ))
+            }
+            [only] => Ok(Some(only.name.to_owned())),
+            [] => self
+                .check_no_conflict(config, self.request.backend.is_some() || is_used)
+                .map(|()| None),
+        }
+    }
+
+    /// Refuses to add a backend if one has its name, or if it would be unused beside one that may have the group's servers.
+    fn check_no_conflict(&self, config: &ParsedConfig<'_>, is_named: bool) -> Result<(), String> {
+        let (name, group) = (self.request.backend_name(), &self.view.group);
+        let is_candidate = |backend: &&BackendSection<'_>| {
+            backend.name == name || (!is_named && !backend.is_generated)
+        };
+        for backend in config.backends.iter().filter(is_candidate) {
+            let (other, has_members) = (backend.name, backend.members().next().is_some());
+            if let Some(path) =
+                config.file_of(backend.lines.start).filter(|_| has_members || other == name)
+            {
+                return Err(format!(
+                    "the backend {other} is in {path}, which HAProxy loads, too. Repeat this command with that file"
+                ));
+            }
+            if backend.is_generated {
+                // baton sorts the lines between its markers.
+                let lines = config.parser.lines.iter().enumerate().skip(backend.lines.start);
+                let mut inside =
+                    lines.take_while(|(_, line)| !line.trim().starts_with("# baton: end"));
+                let would_be_lost = |(at, line): &(usize, &&str)| match *at == backend.lines.start {
+                    true => syntax::words(line).count() > 2,
+                    false => syntax::starts_section(line) || syntax::keyword(line).starts_with('.'),
+                };
+                match inside.find(would_be_lost) {
+                    Some((at, _)) => return Err(config.unsupported_line_message(at, "it would be lost between baton's markers. Move it out, or remove the markers")),
+                    None => continue,
+                }
+            }
+            if let Some(reason) = config.wrong_port_message(backend).filter(|_| other == name) {
+                return Err(reason);
+            }
+            if let Some((server, reason)) = backend.first_unclear() {
+                let new = if other == name {
+                    String::new()
+                } else {
+                    format!(". If {other} is not for {group}, add --backend {name}")
+                };
+                return Err(format!(
+                    "in the backend {other}, {}{new}",
+                    config.unsupported_line_message(server.at, reason)
+                ));
+            }
+            if has_members {
+                let missing = self
+                    .view
+                    .servers
+                    .iter()
+                    .filter(|server| server.slot == Slot::First && !backend.has_node(server));
+                let missing = Vec::from_iter(missing.map(|server| {
+                    format!("{} ({})", server.name, server.host.as_deref().unwrap_or_default())
+                }))
+                .join(", ");
+                return Err(format!(
+                    "the backend {other} has only some servers of {group}: no line has the name or the address of {missing}. If a line \
+                     leads there, give it the node's name. To add the others there, repeat this command with --backend {other}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets a backend of somebody else drain the group's servers.
+    fn extend_custom_backend(
+        &self,
+        edited: &mut EditedConfig,
+        name: &str,
+        is_main: bool,
+    ) -> Result<(), String> {
+        let (text, names) = self.with_parsed(&edited.text, |config| {
+            let backend = config.backends.iter().find(|it| it.name == name && config.is_in_edited_file(it)).ok_or("it is gone")?;
+            let unsupported = |UnsupportedLine { at, reason: why }| format!("in the backend {name}, {}", config.unsupported_line_message(at, &why));
+            let new = custom_backend::rewrite(&config.parser, backend, is_main).map_err(unsupported)?;
+            let lines = config.parser.lines;
+            if let Some((at, (old, new))) = references::find_unsupported(lines, |at| config.file_range.contains(&at), backend, &new.renames) {
+                return Err(format!("baton finds a server by the name of its node. Rename {old} to {new}, also in {}", config.quote(at)));
+            }
+            let (head, tail) = (lines.get(config.file_range.start..backend.lines.start), lines.get(backend.lines.end..config.file_range.end));
+            // The section may go on in the next file.
+            let beyond = backend.lines.end.saturating_sub(config.file_range.end);
+            if let Some(server) = backend.servers.iter().find(|it| it.at >= config.file_range.end) {
+                return Err(unsupported(UnsupportedLine { at: server.at, reason: "it is in another file than the head of its backend".to_owned() }));
+            }
+            let middle = new.lines.iter().take(new.lines.len().saturating_sub(beyond)).map(String::as_str);
+            let all = head.unwrap_or_default().iter().copied().chain(middle).chain(tail.unwrap_or_default().iter().copied());
+            Ok((String::from_iter(all.flat_map(|line| [line, "\n"])), new.renames))
+        })?;
+        edited.text = references::update_tracks(&text, name, &names);
+        let of = if is_main { String::new() } else { format!(" of the backend {name}") };
+        edited.notes.extend(
+            names
+                .iter()
+                .map(|(old, new)| format!("server {old}{of} is now called {new}, like its node")),
+        );
+        Ok(())
+    }
+
+    /// Returns the further backends that send to the group's service, and warnings of the servers that nothing will drain.
+    fn find_extra_backends(
+        &self,
+        config: &ParsedConfig<'_>,
+        main: &str,
+    ) -> (Vec<String>, Vec<String>) {
+        let (mut extra, mut warnings) = (Vec::new(), Vec::new());
+        for backend in &config.backends {
+            let (name, target) = (backend.name, config.agent_target(backend));
+            if name == main {
+                let has_agent =
+                    |server: &ServerLine<'_>| server.options().flag("agent-check") == Some(true);
+                warnings.extend(backend.servers.iter().filter(|it| !has_agent(it)).map(|server| {
+                    format!("server {} has no agent-check. If it is a node of the group, its requests fail during restarts", server.name)
+                }));
+                continue;
+            }
+            if !syntax::is_used(config.whole, main) && target == AgentTarget::NoAgent {
+                warnings.extend(config.wrong_port_message(backend));
+            }
+            let Some((server, _)) = backend.members().next() else { continue };
+            if target == AgentTarget::OtherGroup
+                || self.groups.iter().any(|it| it == name && *it != self.view.group)
+            {
+                continue;
+            }
+            // Sites of files share a web server and its port, and each gets a group of its own.
+            let is_same = target == AgentTarget::ThisGroup
+                || config.tracks(backend, main)
+                || self.view.has_process == Some(true);
+            let fix = match (config.file_of(server.at), is_same) {
+                _ if backend.is_generated => continue,
+                (None, true) => {
+                    extra.push(name.to_owned());
+                    continue;
+                }
+                (_, false) if self.view.has_process == Some(false) => continue,
+                (Some(_), _) => "Move it into the same file, and repeat this command",
+                (None, false) => {
+                    "If it is the same service, repeat this command after the first deployment"
+                }
+            };
+            warnings.push(format!(
+                "the backend {name} has servers of the group, too, and is not drained, so its requests fail during restarts. {fix}. See {}",
+                config.quote(server.at)
+            ));
+        }
+        (extra, warnings)
+    }
+
+    /// Adds an empty backend for each other group that a frontend names. HAProxy would refuse the whole file without it.
+    fn add_other_groups(&self, edited: &mut EditedConfig) -> Result<(), String> {
+        for name in self.groups {
+            let whole = self.files.full_text(&edited.text);
+            if syntax::is_used(&whole, name) && !syntax::has_backend(&whole, name) {
+                let head = format!("backend {name}");
+                edited.text = match markers::upsert(&edited.text, name, &head)? {
+                    empty if settings::needs_http_mode(&self.files.full_text(&empty), name) => {
+                        markers::upsert(&edited.text, name, &format!("{head}\n    mode http"))?
+                    }
+                    empty => empty,
+                };
+                edited.notes.push(format!(
+                    "backend {name} has no servers yet: repeat this command with -g {name}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the text of the file with the backend that baton writes.
+    fn with_generated_backend(&self, before: &str) -> Result<String, String> {
+        let Self { request, files, view, .. } = self;
+        let (name, head) =
+            (request.backend_name(), format!("backend {}\n", request.backend_name()));
+        // An empty backend shows which settings the real one would inherit at its place.
+        let empty = files.full_text(&markers::upsert(before, name, &head)?);
+        let (lines, current): (Vec<_>, Vec<_>) =
+            (empty.lines().collect(), before.lines().collect());
+        let start = syntax::backend_range(&lines, name).unwrap_or_default().start;
+        let section_lines = syntax::backend_range(&current, name).and_then(|own| current.get(own));
+        let check = HealthCheck {
+            httpchk: request.httpchk.as_deref(),
+            current_lines: markers::lines_before_end(section_lines.unwrap_or_default(), name),
+            ready_path: view.check_path.as_deref(),
+            is_inherited: settings::inherited_defaults(&lines, start)
+                .into_iter()
+                .any(sets_check_kind),
+        };
+        let mut text = backend::render(name, view, &check)?;
+        let has_mode = text.lines().any(|line| syntax::keyword(line) == "mode");
+        if !has_mode && settings::needs_http_mode(&empty, name) {
+            text.insert_str(head.len(), "    mode http\n");
+        }
+        markers::upsert(before, name, &text)
+    }
+}
+
+/// Group for which the agent-checks of a backend ask. Later ones fit the group better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AgentTarget {
+    OtherGroup,
+    NoAgent,
+    ThisGroup,
+}
+
+/// Place of the file in the whole configuration.
+struct ParsedConfig<'a> {
+    parser: BackendParser<'a>,
+    backends: Vec<BackendSection<'a>>,
+    whole: &'a str,
+    /// Lines of the file.
+    file_range: Range<usize>,
+    files: &'a SurroundingFiles,
+}
+
+impl ParsedConfig<'_> {
+    fn is_in_edited_file(&self, backend: &BackendSection<'_>) -> bool {
+        self.file_range.contains(&backend.lines.start)
+    }
+
+    fn agent_target(&self, backend: &BackendSection<'_>) -> AgentTarget {
+        let asked =
+            backend.servers.iter().filter_map(|it| self.parser.queried_instance(&it.options()));
+        let target = |instance: String| {
+            if instance == self.parser.view.group {
+                AgentTarget::ThisGroup
+            } else {
+                AgentTarget::OtherGroup
+            }
+        };
+        asked.map(target).max().unwrap_or(AgentTarget::NoAgent)
+    }
+
+    /// Names a line of a backend that leads to a node, but not to the group's port.
+    fn wrong_port_message(&self, backend: &BackendSection<'_>) -> Option<String> {
+        let (at, node) = backend.servers.iter().find_map(|server| {
+            if let GroupRelation::OtherPort(node) = server.relation {
+                Some((server.at, node))
+            } else {
+                None
+            }
+        })?;
+        let (name, group) = (backend.name, &self.parser.view.group);
+        Some(format!(
+            "the backend {name} sends to {}, but not to the port {} of {group}. If it is meant, correct its port or the group's. See {}",
+            node.name,
+            node.port?,
+            self.quote(at)
+        ))
+    }
+
+    /// Whether a server of a backend takes its state from one of another backend.
+    fn tracks(&self, backend: &BackendSection<'_>, other: &str) -> bool {
+        let mut tracked = backend
+            .servers
+            .iter()
+            .filter_map(|server| self.parser.variables.expand(server.options().value("track")?));
+        backend.name != other
+            && tracked.any(|target| target.split_once('/').is_some_and(|(of, _)| of == other))
+    }
+
+    /// Returns the other file that has a line, with the line's number there.
+    fn locate(&self, at: usize) -> (Option<String>, usize) {
+        let (files, mut first) = match at {
+            at if at < self.file_range.start => (&self.files.earlier, 0),
+            at if at >= self.file_range.end => (&self.files.later, self.file_range.end),
+            at => return (None, at - self.file_range.start + 1),
+        };
+        for (path, text) in files {
+            if at < first + text.lines().count() {
+                return (Some(path.display().to_string()), at - first + 1);
+            }
+            first += text.lines().count();
+        }
+        (None, 0)
+    }
+
+    fn file_of(&self, at: usize) -> Option<String> {
+        self.locate(at).0
+    }
+
+    fn quote(&self, at: usize) -> String {
+        let ((file, number), line) = (self.locate(at), self.parser.lines.get(at).unwrap_or(&""));
+        format!(
+            "line {number}{}: {}",
+            file.map(|it| format!(" of {it}")).unwrap_or_default(),
+            to_display_text(line.trim())
+        )
+    }
+
+    fn unsupported_line_message(&self, at: usize, reason: &str) -> String {
+        format!("baton cannot handle {}\nThe reason: {reason}", self.quote(at))
+    }
+}

@@ -1,0 +1,88 @@
+//! Files of one HAProxy as texts: the one that baton changes, and the others.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use similar::{Algorithm, DiffTag, capture_diff_slices};
+
+use super::syntax::ConfigVariables;
+use baton_files::text_file;
+
+/// Configuration around the file that is to be changed.
+#[derive(Debug, Default)]
+pub struct SurroundingFiles {
+    /// Files that HAProxy loads before it, each with its text.
+    pub earlier: Vec<(PathBuf, String)>,
+    /// Files that HAProxy loads after it.
+    pub later: Vec<(PathBuf, String)>,
+    /// Variables with which HAProxy is started.
+    pub environment: BTreeMap<String, String>,
+}
+
+impl SurroundingFiles {
+    /// Returns the whole configuration, with `file_text` as the text of the file.
+    pub(super) fn full_text(&self, file_text: &str) -> String {
+        let texts = |files: &[(PathBuf, String)]| {
+            String::from_iter(files.iter().map(|(_, text)| normalize_line_endings(text)))
+        };
+        texts(&self.earlier) + &normalize_line_endings(file_text) + &texts(&self.later)
+    }
+
+    /// Returns the number of lines before those of the file.
+    pub(super) fn offset(&self) -> usize {
+        self.earlier.iter().map(|(_, text)| text.lines().count()).sum()
+    }
+
+    pub(super) fn variables(&self, file_text: &str) -> ConfigVariables {
+        ConfigVariables::from_config(&self.full_text(file_text), &self.environment)
+    }
+}
+
+/// Returns a text whose lines all end with LF.
+pub fn normalize_line_endings(text: &str) -> String {
+    text.lines().flat_map(|line| [line.trim_end_matches('\r'), "\n"]).collect()
+}
+
+/// Returns the `new` text in the form of the `saved` one: lines that have not changed keep their ends, and others get the usual end.
+pub fn restore_line_endings(saved: &str, new: &str) -> String {
+    let (old, new) = (normalize_line_endings(saved), normalize_line_endings(new));
+    if old == new {
+        return saved.to_owned();
+    }
+    let [old, new, whole] = [
+        Vec::from_iter(old.lines()),
+        Vec::from_iter(new.lines()),
+        Vec::from_iter(saved.split_inclusive('\n')),
+    ];
+    let end = if 2 * saved.matches("\r\n").count() > whole.len() { "\r\n" } else { "\n" };
+    let mut text = String::new();
+    for step in capture_diff_slices(Algorithm::Myers, &old, &new) {
+        let (tag, old_range, new_range) = step.as_tag_tuple();
+        let lines = if tag == DiffTag::Equal { whole.get(old_range) } else { new.get(new_range) };
+        text.extend(
+            lines
+                .unwrap_or_default()
+                .iter()
+                .flat_map(|line| [*line, if line.ends_with('\n') { "" } else { end }]),
+        );
+    }
+    text
+}
+
+/// Returns each line that has any other byte, with `-` or `+` before it.
+pub fn diff(before: &str, after: &str) -> String {
+    let [old, new] = [before, after].map(|text| Vec::from_iter(text.split_inclusive('\n')));
+    let mut shown = Vec::new();
+    for step in capture_diff_slices(Algorithm::Myers, &old, &new)
+        .iter()
+        .filter(|it| it.tag() != DiffTag::Equal)
+    {
+        for (sign, lines) in [('-', old.get(step.old_range())), ('+', new.get(step.new_range()))] {
+            let lines = lines.unwrap_or_default().iter();
+            shown.extend(lines.map(|line| {
+                format!("{sign}{}", text_file::to_display_text(line.trim_end_matches(['\r', '\n'])))
+            }));
+        }
+    }
+    shown.join("\n")
+}

@@ -1,0 +1,79 @@
+//! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
+
+use baton_base::collect::CollectTree as _;
+use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::slot::{SideBySide, Slot};
+
+use super::installation::HaProxyInstallation;
+use super::managed_upstream::ManagedUpstream;
+use super::{DEFAULT_RELOAD_COMMAND, EditedConfig, HaProxyRequest, resolver, syntax};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::view::{BalancerView, NodeView};
+use baton_host::config::BalancerKind;
+
+/// Writes the mandate, and returns what a person should know if it is the first one. A file that a tool manages gets none.
+pub(super) async fn hand_over(
+    context: &ClientContext,
+    request: &HaProxyRequest,
+    haproxy: &HaProxyInstallation,
+    (view, edited): (&BalancerView, &EditedConfig),
+) -> Result<Option<String>, CommandError> {
+    let (data_dir, group) = (&context.data_dir, &request.group);
+    let failed = |error| CommandError::error(format!("{}: {error}", data_dir.display()));
+    if !view.may_follow || syntax::managing_tool(&edited.text).is_some() {
+        return ManagedUpstream::remove(data_dir, group).map(|()| None).map_err(failed);
+    }
+    let list = server_list_from_view(view, &context.client.nodes().await?);
+    let is_first = !matches!(ManagedUpstream::load(data_dir, group), Ok(Some(_)));
+    let mut ports = Vec::from_iter(list.values().map(|entry| entry.ports));
+    ports.dedup();
+    let managed = ManagedUpstream {
+        balancer: BalancerKind::Haproxy,
+        server_options: Vec::new(),
+        shares: Vec::new(),
+        is_shared: false,
+        site: None,
+        file: haproxy.file.clone(),
+        backend: edited.backend.clone(),
+        further: edited.extra_backends.clone(),
+        no_cookie: request.no_cookie,
+        reload: request.reload.clone().unwrap_or_else(|| DEFAULT_RELOAD_COMMAND.to_owned()),
+        ports,
+        list,
+        untried: None,
+        maintenance: None,
+        untried_ports: Default::default(),
+        problems: Vec::new(),
+    };
+    managed.store(data_dir, group).map_err(failed)?;
+    Ok(is_first.then(|| {
+        format!(
+            "this node now adds, moves and removes the servers of {group} in this backend by itself"
+        )
+    }))
+}
+
+/// Returns the servers of a view as a list.
+pub fn server_list_from_view(view: &BalancerView, nodes: &[NodeView]) -> ServerList {
+    let lookup = resolver();
+    let entry = |node: &NodeView| {
+        let of_slot = |slot: Slot| {
+            view.servers.iter().find(|server| server.name == slot.with_name(&node.name).to_string())
+        };
+        let (first, second) = (of_slot(Slot::First)?, of_slot(Slot::Second).and_then(|it| it.port));
+        let ports = Ports {
+            service: first.port,
+            agent_check: first.agent_port,
+            side_by_side: second.map(SideBySide::Port),
+        };
+        let host = first.host.clone()?;
+        let ip = lookup(host.trim_matches(['[', ']'])).first().copied();
+        Some((
+            node.name.parse().ok()?,
+            ServerListEntry { node: node.id.parse().ok()?, host, ip, ports },
+        ))
+    };
+    nodes.iter().filter_map(entry).collect_map()
+}

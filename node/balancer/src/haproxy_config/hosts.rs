@@ -1,0 +1,56 @@
+//! Addresses of the hosts that a configuration names.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
+use std::sync::{Mutex, PoisonError};
+
+use baton_rollout::agent::server_list::host_of;
+
+use baton_api::view::NodeView;
+
+/// Returns a function that looks each host up once. An address of this machine also stands for the loopback addresses, by which HAProxy
+/// may reach a service beside it.
+pub fn resolver() -> impl Fn(&str) -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let ips = Vec::from_iter(
+        interfaces.iter().map(if_addrs::Interface::ip).filter(|it| !it.is_loopback()),
+    );
+    let cache = Mutex::new(BTreeMap::new());
+    move |host: &str| {
+        let resolve = || {
+            let found = (host, 0).to_socket_addrs().into_iter().flatten();
+            let mut found = Vec::from_iter(found.map(|it| it.ip().to_canonical()));
+            if found.iter().any(|it| ips.contains(it)) {
+                found.extend([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]);
+            }
+            found
+        };
+        cache
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(host.to_owned())
+            .or_insert_with(resolve)
+            .clone()
+    }
+}
+
+/// Returns a [`resolver`] for which a host of a node also stands for its other addresses, if no other node has announced these.
+pub(crate) fn resolver_with_nodes(nodes: &[NodeView]) -> impl Fn(&str) -> Vec<IpAddr> + use<> {
+    let is_unique = |address: &&String| {
+        nodes
+            .iter()
+            .filter(|node| node.addresses.iter().any(|it| host_of(it) == host_of(address)))
+            .count()
+            == 1
+    };
+    let unique_ips = |node: &NodeView| {
+        let ips = node.addresses.iter().filter(is_unique);
+        Vec::from_iter(ips.filter_map(|address| Some(address.parse::<SocketAddr>().ok()?.ip())))
+    };
+    let (nodes, lookup) = (Vec::from_iter(nodes.iter().map(unique_ips)), resolver());
+    move |host| {
+        let found = lookup(host);
+        let others = nodes.iter().filter(|ips| ips.iter().any(|it| found.contains(it))).flatten();
+        found.iter().chain(others).copied().collect()
+    }
+}

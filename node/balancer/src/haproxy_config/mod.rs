@@ -1,0 +1,131 @@
+//! Configuration of HAProxy: the backend of a group, as the mesh knows it.
+//!
+//! * `syntax`, `settings`, `servers`: what a text says; `files`: the texts of one HAProxy; `edit`: the change of a text
+//! * `backend`, `health_check`, `canary`: lines that baton writes; `additions`: those of people among them; `section`: their place in the file
+//! * `existing`, `references`: backends of other people
+//! * `installation`, `socket`, `hosts`: the HAProxy of this machine
+//! * `apply`: changes a running HAProxy, with a `trial`; `reader`: lets the node read it from then on
+//! * `handover`, `mandate`: the backend becomes the node's; `relist`, `server_list`: the node changes its servers
+
+mod additions;
+mod apply;
+mod backend;
+mod canary;
+mod custom_backend;
+mod edit;
+pub mod files;
+pub(super) mod frontend;
+pub(super) mod handover;
+mod health_check;
+mod hosts;
+mod installation;
+pub mod managed_upstream;
+mod markers;
+pub(super) mod node_setup;
+mod references;
+mod server_lines;
+mod server_list;
+mod settings;
+mod socket;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod trial;
+pub mod update;
+
+use std::path::{Path, PathBuf};
+
+use super::{address_probe, state_file};
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::view::BalancerView;
+use health_check::HealthCheck;
+use installation::HaProxyInstallation;
+
+pub use apply::{BalancerApplyReport, DEFAULT_RELOAD_COMMAND, apply};
+pub use edit::{BackendEdit, EditedConfig, HaProxyRequest};
+pub use hosts::resolver;
+pub(crate) use hosts::resolver_with_nodes;
+pub use server_lines::HostResolver;
+
+/// Returns the text of the backend.
+pub async fn render_backend(
+    context: &ClientContext,
+    request: &HaProxyRequest,
+) -> Result<String, CommandError> {
+    let (name, view) = (request.backend_name(), request.fetch_view(context, None).await?);
+    let check = HealthCheck { httpchk: request.httpchk.as_deref(), ..HealthCheck::default() };
+    let backend = backend::render(name, &view, &check).map_err(CommandError::refused)?;
+    Ok(canary::update_lines(&backend, name, &view, !request.no_cookie).trim_end().to_owned())
+}
+
+/// Returns how [`apply`] would change a configuration file.
+pub async fn diff(
+    context: &ClientContext,
+    request: &HaProxyRequest,
+    file: &Path,
+) -> Result<String, CommandError> {
+    let haproxy = HaProxyInstallation::for_file(file)?;
+    let before = haproxy.read()?;
+    let (view, _) = request.fetch_view_and_socket(context, &haproxy, &before, None).await?;
+    let edited = request.edit_file(context, &haproxy, &before, &view).await?;
+    edited.warnings.iter().for_each(|warning| context.console.warn(&format!("warning: {warning}")));
+    Ok(haproxy.diff(&edited.text))
+}
+
+impl HaProxyRequest {
+    /// Returns the group. Its servers keep the addresses of an `earlier` view.
+    async fn fetch_view(
+        &self,
+        context: &ClientContext,
+        earlier: Option<&BalancerView>,
+    ) -> Result<BalancerView, CommandError> {
+        let mut view = context.client.balancer(&self.group).await?;
+        view.is_http2 |= self.http2;
+        let is_in_use = match earlier {
+            Some(earlier) => {
+                address_probe::hosts_in_use(&BalancerView { read_here: true, ..earlier.clone() })
+            }
+            None => address_probe::hosts_in_use(&view),
+        };
+        address_probe::choose_addresses(&mut view, &context.client.nodes().await?, is_in_use).await;
+        Ok(view)
+    }
+
+    /// Returns the group as this HAProxy is to know it, and its stats socket. `file_text` is the text of its file.
+    async fn fetch_view_and_socket(
+        &self,
+        context: &ClientContext,
+        haproxy: &HaProxyInstallation,
+        file_text: &str,
+        earlier: Option<&BalancerView>,
+    ) -> Result<(BalancerView, Option<PathBuf>), CommandError> {
+        let mut view = self.fetch_view(context, earlier).await?;
+        view.watched |= node_setup::can_configure_node(context);
+        let socket = socket::choose(haproxy, file_text, &view).await;
+        // A node that reads HAProxy, and whose configuration stays, keeps the file beside its own socket.
+        if let Some(socket) =
+            socket.as_ref().filter(|_| !view.read_here || node_setup::can_configure_node(context))
+        {
+            view.state_file = state_file::path(socket, &self.group);
+        }
+        Ok((view, socket))
+    }
+
+    /// Returns the file with the group's backend.
+    async fn edit_file(
+        &self,
+        context: &ClientContext,
+        haproxy: &HaProxyInstallation,
+        before: &str,
+        view: &BalancerView,
+    ) -> Result<EditedConfig, CommandError> {
+        let groups = Vec::from_iter(
+            context.client.status().await?.groups.into_iter().map(|group| group.name),
+        );
+        let lookup = &resolver_with_nodes(&context.client.nodes().await?);
+        BackendEdit { request: self, files: &haproxy.files, view, groups: &groups, lookup }
+            .apply_to(before)
+            .map_err(CommandError::refused)
+    }
+}

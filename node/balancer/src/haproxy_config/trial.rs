@@ -1,0 +1,152 @@
+//! Trial of a new configuration: HAProxy has loaded it, and its checks take no healthy server down.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use baton_rollout::agent::balancer::AgentCheckState;
+use baton_rollout::legacy_text;
+use baton_rollout::slot::Slot;
+
+use crate::haproxy_checks::{CheckedServer, HealthSnapshot};
+use baton_api::client::ApiClient;
+use baton_api::exit::Exit;
+use baton_api::request::RolloutQuery;
+use baton_api::view::{BalancerServer, BalancerView};
+
+/// Time limit until a new process answers. `systemctl reload` may return before HAProxy has read its files.
+pub const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time limit for the checks, however rarely HAProxy runs them.
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Poll interval. HAProxy spreads its first checks over time, so the old file may be back before the last server is down.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Backend whose new configuration is tried.
+pub struct ReloadTrial<'a> {
+    pub client: &'a ApiClient,
+    pub view: &'a BalancerView,
+    pub socket: &'a Path,
+    pub backend: &'a str,
+    /// State before any change, if HAProxy ran.
+    pub before: Option<&'a HealthSnapshot>,
+}
+
+/// Result of a trial.
+pub enum ReloadOutcome {
+    /// No new process answers.
+    NotLoaded,
+    /// A server that got requests, and that is ready, is down. The text names it with HAProxy's reason.
+    Harmful(String),
+    /// No such server is down, but there may be warnings.
+    Passed(Vec<String>),
+}
+
+impl ReloadTrial<'_> {
+    /// Waits for a process other than `old_pid`, and then for the time of its checks.
+    pub async fn run(&self, old_pid: Option<u32>, check_duration: Duration) -> ReloadOutcome {
+        let (started, mut loaded_at) = (Instant::now(), None);
+        let mut warnings = Vec::new();
+        loop {
+            let checks =
+                HealthSnapshot::read(self.socket).await.ok().filter(|it| Some(it.pid) != old_pid);
+            if let Some(checks) = checks {
+                let servers: Vec<_> = self.servers(&checks).collect();
+                if let Some(harm) = self.find_harmed_server(&servers).await {
+                    return ReloadOutcome::Harmful(harm);
+                }
+                warnings = servers
+                    .iter()
+                    .filter_map(|(server, checked)| self.warning(server, checked))
+                    .collect();
+                // With a server-state file, a server stays up until `fall` checks have failed.
+                let is_falling =
+                    servers.iter().any(|(_, it)| it.status.sends && it.status.fails_check);
+                if loaded_at.get_or_insert_with(Instant::now).elapsed() > check_duration
+                    && !is_falling
+                {
+                    return ReloadOutcome::Passed(warnings);
+                }
+            }
+            if loaded_at.is_none() && started.elapsed() > RELOAD_TIMEOUT {
+                return ReloadOutcome::NotLoaded;
+            }
+            if started.elapsed() > CHECKS_TIMEOUT {
+                warnings.push(format!(
+                    "HAProxy has not finished its checks within {CHECKS_TIMEOUT:?}. To see their result later: baton doctor"
+                ));
+                return ReloadOutcome::Passed(warnings);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the servers of the group that the backend has.
+    pub fn servers<'a>(
+        &'a self,
+        checks: &'a HealthSnapshot,
+    ) -> impl Iterator<Item = (&'a BalancerServer, &'a CheckedServer)> {
+        let matching = checks.servers.iter().filter(|server| server.backend == self.backend);
+        matching.filter_map(|checked| {
+            let name = checked.name.to_string();
+            Some((self.view.servers.iter().find(|server| server.name == name)?, checked))
+        })
+    }
+
+    async fn find_harmed_server(
+        &self,
+        servers: &[(&BalancerServer, &CheckedServer)],
+    ) -> Option<String> {
+        for (server, checked) in servers {
+            // The change may have renamed the server, or moved it to another backend.
+            let is_same = |earlier: &&CheckedServer| {
+                (earlier.address.is_some() && earlier.address == checked.address)
+                    || (earlier.backend == checked.backend && earlier.name == checked.name)
+            };
+            let before = self.before.into_iter().flat_map(|checks| &checks.servers);
+            let was_up = before.filter(is_same).any(|it| it.status.sends);
+            if was_up && checked.status.state.starts_with("DOWN") && self.is_ready(checked).await {
+                return Some(format!("{} is {}", server.name, checked.status.state));
+            }
+        }
+        None
+    }
+
+    /// Returns whether the service behind a server passes its own probe. If the mesh cannot tell, HAProxy's earlier word counts.
+    async fn is_ready(&self, server: &CheckedServer) -> bool {
+        let rollout = match self.client.rollout(&self.view.group, &RolloutQuery::default()).await {
+            Ok(rollout) => rollout,
+            // The group has no release yet.
+            Err(failed) => return failed.exit != Exit::Refused,
+        };
+        let node = &server.name.name;
+        let second = Slot::Second.with_name(node).to_string();
+        let has_second = self.view.servers.iter().any(|it| it.name == second);
+        let mut matching = rollout.nodes.iter().filter(|it| it.name == node.as_str());
+        matching.any(|member| match member.ready_in {
+            _ if member.permit.is_some() => false,
+            Some(slot) => slot == server.name.slot || !has_second,
+            // An older leader names no slot.
+            None => matches!(member.condition.as_deref(), None | Some("available")),
+        })
+    }
+
+    fn warning(&self, server: &BalancerServer, checked: &CheckedServer) -> Option<String> {
+        let (name, seen) = (&server.name, &checked.status);
+        match server.agent_port {
+            Some(port)
+                if seen.agent == AgentCheckState::Unreachable && server.slot == Slot::First =>
+            {
+                Some(format!(
+                    "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
+                 succeeds. Open tcp/{port} on {name}, and see that baton runs there"
+                ))
+            }
+            // The agent takes an empty slot down itself, so this is a service that should get requests, if the group has a release.
+            _ if legacy_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
+                Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
+            }
+            _ => None,
+        }
+    }
+}

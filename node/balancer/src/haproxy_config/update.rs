@@ -1,0 +1,166 @@
+//! Change of the servers in a running HAProxy by the node beside it, under a [`ManagedUpstream`].
+
+use std::path::Path;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_rollout::agent::server_list::ServerList;
+
+use super::apply::run_reload;
+use super::installation::HaProxyInstallation;
+use super::managed_upstream::ManagedUpstream;
+use super::trial::{RELOAD_TIMEOUT, ReloadOutcome, ReloadTrial};
+use super::{BackendEdit, HaProxyRequest, resolver, server_list, settings};
+use crate::haproxy::HaProxy;
+use crate::haproxy_checks::{HealthSnapshot, config_loaded_by};
+use crate::state_file::{self, NextPorts, PendingChanges};
+use baton_api::client::ApiClient;
+use baton_api::view::BalancerView;
+
+/// Backend of one group, while the lock is held.
+pub struct ServerListUpdate<'a> {
+    /// Client for the node on this machine.
+    pub client: &'a ApiClient,
+    /// Data directory of that node.
+    pub data_dir: &'a Path,
+    /// Group whose servers the backend has.
+    pub group: &'a GroupName,
+    /// Mandate as it is to be stored.
+    pub managed: ManagedUpstream,
+}
+
+impl ServerListUpdate<'_> {
+    /// Gives the backend the servers of `next`. HAProxy checks the file first. If a ready server then goes down, the old file returns.
+    ///
+    /// # Errors
+    /// The list is as it was, for this reason.
+    pub(crate) async fn update_haproxy(&mut self, next: &ServerList) -> Result<(), String> {
+        let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
+        let before = haproxy.read().map_err(|it| it.message)?;
+        let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;
+        // The reload would put a person's unfinished edit into use, and the way back would have it, too.
+        if let Some(file) = haproxy.changed_after(config_loaded_by(&view.socket).await?) {
+            return Err(format!("{} has an edit that HAProxy has not loaded", file.display()));
+        }
+        let view = BalancerView { servers: server_list::to_servers(next), ..view };
+        let after = self.edit_file(&haproxy, &before, &view, next).await?;
+        let running = HealthSnapshot::read(&view.socket).await?;
+        let states =
+            HaProxy { socket: view.socket.clone(), backends: [].into() }.read().await?.states;
+        let check_duration =
+            settings::check_duration(&haproxy.full_text(&after), &self.managed.backend);
+        self.managed.untried = Some([before, after.clone()]);
+        self.managed.untried_ports = new_ports(&self.managed.list, next);
+        self.store()?;
+        let tried = async {
+            haproxy.write(&after).map_err(|it| it.message)?;
+            let ManagedUpstream { backend, untried_ports: ports, .. } = &self.managed;
+            state_file::write_pending(
+                &view.state_file,
+                &PendingChanges { backend, ports, states: &states },
+            )
+            .map_err(|error| format!("{}: {error}", view.state_file.display()))?;
+            run_reload(&self.managed.reload)?;
+            let trial = ReloadTrial {
+                client: self.client,
+                view: &view,
+                socket: &view.socket,
+                backend,
+                before: Some(&running),
+            };
+            match trial.run(Some(running.pid), check_duration).await {
+                ReloadOutcome::Passed(_) => Ok(()),
+                ReloadOutcome::Harmful(failure) => {
+                    Err(format!("with the new file, {failure}, although its service is ready"))
+                }
+                ReloadOutcome::NotLoaded => {
+                    Err(format!("no new process of HAProxy has answered within {RELOAD_TIMEOUT:?}"))
+                }
+            }
+        };
+        if let Err(reason) = tried.await {
+            return Err(match self.undo() {
+                Ok(()) => format!("{reason}. The old file stays in use"),
+                Err(undo_error) => {
+                    format!("{reason}. The old file could not be restored: {undo_error}")
+                }
+            });
+        }
+        self.managed.list.clone_from(next);
+        self.finish_trial()
+    }
+
+    fn finish_trial(&mut self) -> Result<(), String> {
+        (self.managed.untried, self.managed.untried_ports) = Default::default();
+        self.store()
+    }
+
+    async fn edit_file(
+        &self,
+        haproxy: &HaProxyInstallation,
+        text: &str,
+        view: &BalancerView,
+        next: &ServerList,
+    ) -> Result<String, String> {
+        let ManagedUpstream { backend, further, no_cookie, list, .. } = &self.managed;
+        let request = HaProxyRequest {
+            group: self.group.clone(),
+            backend: Some(backend.clone()),
+            httpchk: None,
+            http2: false,
+            no_cookie: *no_cookie,
+            reload: None,
+        };
+        let groups = self.client.status().await.map_err(|it| it.message)?.groups;
+        let groups = Vec::from_iter(groups.into_iter().map(|group| group.name));
+        let edit = BackendEdit {
+            request: &request,
+            files: &haproxy.files,
+            view,
+            groups: &groups,
+            lookup: &resolver(),
+        };
+        let backends = Vec::from_iter([backend].into_iter().chain(further).map(String::as_str));
+        server_list::update_text(&edit, text, &backends, [list, next])
+    }
+
+    /// Takes back a change whose trial has failed, or was cut short by the end of a daemon. A person's later edit stays.
+    ///
+    /// # Errors
+    /// HAProxy does not get the old file.
+    pub fn undo(&mut self) -> Result<(), String> {
+        let Some([before, after]) = self.managed.untried.clone() else { return Ok(()) };
+        let haproxy = HaProxyInstallation::for_file(&self.managed.file).map_err(|it| it.message)?;
+        if haproxy.read().map_err(|it| it.message)? == after {
+            haproxy.write(&before).map_err(|it| it.message)?;
+            run_reload(&self.managed.reload)?;
+        }
+        self.finish_trial()
+    }
+
+    /// Stores the mandate.
+    pub fn store(&self) -> Result<(), String> {
+        let stored = self.managed.store(self.data_dir, self.group);
+        stored.map_err(|error| format!("{}: {error}", self.data_dir.display()))
+    }
+}
+
+/// Returns the ports that change, and those of the slots that are added to a server with two.
+fn new_ports(list: &ServerList, next: &ServerList) -> NextPorts {
+    let slots = next.iter().flat_map(|(name, entry)| {
+        entry.ports.balanced_slots().map(move |slot| (name, entry, slot))
+    });
+    let moved = slots.filter_map(|(name, entry, slot)| {
+        let port = entry.ports.for_slot(slot)?;
+        let listed = list
+            .get(name)
+            .filter(|listed| listed.ports.balanced_slots().any(|other| other == slot));
+        let is_new = match listed {
+            Some(listed) => listed.ports.for_slot(slot)? != port,
+            // Only the agent knows which of two slots serves.
+            None => entry.ports.agent_check.is_some() && entry.ports.balanced_slots().count() > 1,
+        };
+        is_new.then(|| (slot.with_name(name).to_string(), port))
+    });
+    moved.collect_map()
+}

@@ -1,0 +1,103 @@
+//! Processes of HAProxy on this machine.
+//!
+//! After a reload, the old process finishes its requests, and the stats socket shows only the new one. So the requests of old
+//! processes are counted by their connections, or a drain would not wait for them.
+
+use std::collections::{BTreeMap, HashSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+use baton_host::processes::{self, sockets, status};
+use baton_host::tcp_table;
+
+/// Returns the ids of all processes of HAProxy, also of those in containers.
+pub fn pids() -> Vec<u32> {
+    processes::all().into_iter().filter(|id| is_haproxy(*id)).collect()
+}
+
+fn is_haproxy(process: u32) -> bool {
+    processes::name(process).is_some_and(|it| it.starts_with("haproxy"))
+}
+
+/// Time for which a reading of HAProxy waits for a count. The kernel can take seconds to list the sockets of a busy machine.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Counts = BTreeMap<SocketAddr, u32>;
+
+/// Count of the old processes' connections, which may outlast the reading that has begun it.
+#[derive(Default)]
+pub(super) struct OldConnectionCounter {
+    idle: OldProcesses,
+    /// Count under way, with the answering process and the servers for which it was begun.
+    running: Option<(CountQuery, JoinHandle<(Counts, OldProcesses)>)>,
+}
+
+type CountQuery = (u32, HashSet<SocketAddr>);
+
+impl OldConnectionCounter {
+    /// Returns how many connections the old processes have to each of these servers; `None` if that is not known yet. An old process
+    /// takes no new requests, so a count that began earlier is not too low.
+    pub(super) async fn count(
+        &mut self,
+        current_pid: u32,
+        servers: HashSet<SocketAddr>,
+    ) -> Option<Counts> {
+        let query = (current_pid, servers);
+        let (_, task) = self.running.get_or_insert_with(|| {
+            let (mut known, servers) = (core::mem::take(&mut self.idle), query.1.clone());
+            (
+                query.clone(),
+                spawn_blocking(move || (known.connections(current_pid, &servers), known)),
+            )
+        });
+        let counted = timeout(COUNT_TIMEOUT, task).await.ok()?;
+        let (started_for, _) = self.running.take()?;
+        let counts;
+        (counts, self.idle) = counted.ok()?;
+        (started_for == query).then_some(counts)
+    }
+}
+
+/// Processes of HAProxy beside the one that answers at the stats socket.
+#[derive(Debug, Default)]
+struct OldProcesses {
+    /// Id of the process that has answered last. Only a reload changes it, and makes a process old.
+    current_pid: Option<u32>,
+    others: Vec<u32>,
+}
+
+impl OldProcesses {
+    /// Returns how many connections the old processes have to each of these servers. Blocks.
+    fn connections(
+        &mut self,
+        current_pid: u32,
+        servers: &HashSet<SocketAddr>,
+    ) -> BTreeMap<SocketAddr, u32> {
+        if self.current_pid.replace(current_pid) != Some(current_pid) {
+            // In a container, a process knows itself by another id.
+            let is_current = |id: &u32| *status(*id, "NSpid").last().unwrap_or(id) == current_pid;
+            let (current, others): (Vec<_>, Vec<_>) = pids().into_iter().partition(is_current);
+            // The master process has no requests. Without it, nothing is read between reloads.
+            let masters: Vec<_> = current.iter().flat_map(|id| status(*id, "PPid")).collect();
+            self.others = others.into_iter().filter(|id| !masters.contains(id)).collect();
+        }
+        self.others.retain(|process| is_haproxy(*process));
+        let mut counts = BTreeMap::new();
+        for process in self.others.iter().filter(|_| !servers.is_empty()) {
+            let inodes = sockets(*process);
+            // A process that has ended meanwhile has no connections.
+            let all = tcp_table::connections(*process).unwrap_or_default().into_iter();
+            // Without the right to see the owner, each connection to the server counts. A drain then takes longer at worst.
+            let all = all.filter(|connection| {
+                inodes.as_ref().is_none_or(|inodes| inodes.contains(&connection.inode))
+            });
+            for connection in all.filter(|it| servers.contains(&it.peer)) {
+                *counts.entry(connection.peer).or_default() += 1;
+            }
+        }
+        counts
+    }
+}

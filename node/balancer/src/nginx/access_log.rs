@@ -1,0 +1,148 @@
+//! Counts of requests, from the log that nginx writes for baton. It is a file and no socket, because nginx would fill its error log
+//! while the daemon is stopped.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_rollout::agent::routes::{self, RequestOutcome};
+use rustix::fs::{Mode, OFlags};
+
+use super::site_template::OTHER_RELEASE_PREFIX;
+
+/// Size from which the file is emptied. Lines that arrive in that instant are not counted.
+const BYTES_MAX: u64 = 1024 * 1024;
+
+/// Bytes that one look reads: about 100,000 requests.
+pub(super) const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+
+/// Seconds after which a client that leaves has waited in vain. Browsers cancel many requests sooner.
+const HUNG_THRESHOLD_SECONDS: f64 = 1.0;
+
+/// Requests of one server that have ended.
+#[derive(Debug, Default)]
+pub(super) struct FinishedRequests {
+    pub(super) count: RequestCount,
+    pub(super) routes: BTreeMap<(String, RequestOutcome), u32>,
+}
+
+/// Reader of one log.
+#[derive(Debug, Default)]
+pub(super) struct AccessLogReader {
+    /// Inode of the file, and the bytes of it that have been counted.
+    position: Option<(u64, u64)>,
+}
+
+impl AccessLogReader {
+    /// Returns the requests that have ended since the last call. The first call finds none.
+    pub(super) fn read(
+        &mut self,
+        path: &Path,
+        upstream: &str,
+    ) -> io::Result<BTreeMap<SocketAddr, FinishedRequests>> {
+        let mut file = open(path)?;
+        let metadata = file.metadata()?;
+        let start = match self.position {
+            None => metadata.len(),
+            Some((inode, counted)) if inode == metadata.ino() && counted <= metadata.len() => {
+                counted
+            }
+            Some(_) => 0, // it was rotated
+        };
+        let mut bytes = Vec::new();
+        file.seek(SeekFrom::Start(start))?;
+        (&file).take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
+        bytes.truncate(bytes.iter().rposition(|it| *it == b'\n').map_or(0, |at| at + 1));
+        let end = start + bytes.len() as u64;
+        let is_emptied = metadata.len() >= BYTES_MAX && file.set_len(0).is_ok();
+        self.position = Some((metadata.ino(), if is_emptied { 0 } else { end }));
+        Ok(count_lines(&String::from_utf8_lossy(&bytes), upstream))
+    }
+}
+
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    // nginx's user may own the directory.
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.nlink() != 1 {
+        return Err(io::Error::other("it is no plain file"));
+    }
+    Ok(file)
+}
+
+pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
+}
+
+/// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |-, 0.1|0.1, 0.2|200|shop|GET /`. Each attempt counts for its server. One that
+/// the client has given up has no status. The log has the requests of all upstreams, and those may share their servers.
+pub(super) fn count_lines(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, FinishedRequests> {
+    let mut counts = BTreeMap::<_, FinishedRequests>::new();
+    for line in lines.lines() {
+        let mut fields = line.splitn(7, '|');
+        let [addresses, statuses, times, extra, client_status, last, request] =
+            [(); 7].map(|()| fields.next().unwrap_or_default());
+        let (durations, marks) = extra.split_once(';').unwrap_or((extra, ""));
+        let has_waited = || {
+            split_list(durations).any(|length| {
+                length.parse().is_ok_and(|seconds: f64| seconds >= HUNG_THRESHOLD_SECONDS)
+            })
+        };
+        // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
+        let is_other_release =
+            last.starts_with(OTHER_RELEASE_PREFIX) && last.ends_with(&format!("-of-{upstream}"));
+        // Only a file that the other release has excuses the 404. One that both lack counts once, for the first server.
+        let is_found =
+            is_other_release && client_status.parse().is_ok_and(|status: u16| status < 400);
+        let excused = if is_found { split_list(addresses).count().saturating_sub(1) } else { 0 };
+        let addresses =
+            match is_found || matches!(last, "-" | "") || last.eq_ignore_ascii_case(upstream) {
+                true => addresses,
+                false => addresses.rsplit_once(" : ").unwrap_or_default().0,
+            };
+        let times =
+            split_list(times).map(|it| it.parse::<f64>().ok()).chain(std::iter::repeat(None));
+        for ((address, status), seconds) in
+            split_list(addresses).zip(split_list(statuses)).zip(times).skip(excused)
+        {
+            let Ok(address) = address.parse() else { continue };
+            let timed = seconds
+                .map(|elapsed| Details::timed(1, (elapsed * 1_000.0).round() as u64))
+                .unwrap_or_default();
+            let served = |refused, redirected| RequestCount {
+                served: 1,
+                failed: 0,
+                refused,
+                details: Details { redirected, ..timed },
+            };
+            let count = match status.parse::<u16>() {
+                Err(_) if client_status == "499" => {
+                    Details { unanswered: 1, ..Details::default() }.into()
+                }
+                Err(_) => continue,
+                Ok(500..) => RequestCount::new(0, 1),
+                Ok(400..) => served(1, 0),
+                Ok(304 | ..300) => served(0, 0),
+                Ok(_) => served(0, 1),
+            };
+            let finished = counts.entry(address).or_default();
+            finished.count += count;
+            let outcome = match status.parse::<u16>() {
+                Ok(status @ 400..) => RequestOutcome::Error(status),
+                Ok(_) if count.details.redirected > 0 && marks.starts_with("cookie") => {
+                    RequestOutcome::CookieRedirect
+                }
+                Ok(_) => RequestOutcome::Served,
+                Err(_) if has_waited() => RequestOutcome::Hung,
+                Err(_) => continue,
+            };
+            *finished.routes.entry((routes::normalize(request), outcome)).or_default() += 1;
+        }
+    }
+    counts
+}

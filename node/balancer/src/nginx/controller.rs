@@ -1,0 +1,228 @@
+//! Loop of the node beside nginx. A reading says only what nginx has loaded, and never what the node wishes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::server_list::ServerList;
+use futures::future::join_all;
+
+use super::binary::NginxBinary;
+use super::group::{EmptyList, NginxGroup};
+use super::syntax::ConfigFiles;
+use super::workers::{NginxWorkers, WorkerConnections};
+use crate::connections::ConnectionCounts;
+use crate::haproxy_config::managed_upstream;
+use crate::haproxy_config::update::ServerListUpdate;
+use crate::{BalancerObservation, LocalBalancer};
+use baton_host::shutdown;
+
+/// Pause after a test or a reload has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Least pause between two counts of the connections, also in multiples of a count's own time. A busy machine has many.
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+const COUNT_PAUSE_FACTOR: u32 = 200;
+
+/// nginx as a [`LocalBalancer`].
+pub struct NginxController {
+    data_dir: PathBuf,
+    groups: Vec<NginxGroup>,
+    /// Program, and the file that names its master process.
+    nginx: Option<(NginxBinary, PathBuf)>,
+    /// Files and directories of the configuration, as they were when nginx last accepted it.
+    tested_mtimes: BTreeMap<PathBuf, Option<SystemTime>>,
+    /// Whether the files are ahead of nginx. An earlier daemon may have ended before its reload.
+    needs_reload: bool,
+    /// Workers that are known to have the present files.
+    current_workers: BTreeSet<u32>,
+    /// Servers to which each worker sends.
+    targets: BTreeMap<u32, BTreeSet<SocketAddr>>,
+    failure: Option<(Instant, String)>,
+    /// Whether the machine is known to shut down.
+    is_shutting_down: bool,
+    /// Time from which the connections are counted again.
+    next_count_at: Instant,
+}
+
+/// Lets nginx test its configuration. If that fails, baton's own files may be the cause: they are written anew if that helps.
+/// The caller has no lock.
+pub(super) fn test_or_regenerate(
+    binary: &NginxBinary,
+    groups: &[NginxGroup],
+    data_dir: &Path,
+) -> Result<ConfigFiles, String> {
+    binary.test().or_else(|why| {
+        // nginx names the file of a mistake, except for a variable that nothing defines, and for buffers that do not fit each other.
+        if !why.contains("baton") && !why.ends_with(" variable") && !why.contains("\"proxy_") {
+            return Err(why);
+        }
+        let _lock = managed_upstream::lock(data_dir).map_err(|error| error.to_string())?;
+        let fallback = Vec::from_iter(groups.iter().flat_map(|it| it.fallback_files(binary)));
+        // A person's own mistake is the one to tell, also if one of baton's came before it.
+        let texts = binary.apply(&fallback, |_| Ok(()))?;
+        tracing::warn!(
+            why,
+            "nginx has refused its configuration, and accepts it with baton's files written anew"
+        );
+        Ok(texts)
+    })
+}
+
+impl NginxController {
+    /// Takes up the servers that the files of these groups have.
+    pub fn new(data_dir: &Path, groups: &BTreeSet<GroupName>) -> Self {
+        Self {
+            data_dir: data_dir.to_owned(),
+            groups: groups.iter().map(NginxGroup::new).collect(),
+            nginx: None,
+            tested_mtimes: BTreeMap::new(),
+            needs_reload: true,
+            current_workers: BTreeSet::new(),
+            targets: BTreeMap::new(),
+            failure: None,
+            is_shutting_down: false,
+            next_count_at: Instant::now(),
+        }
+    }
+
+    /// Counts the connections of this machine to each address, if that is due.
+    fn count_connections(&mut self) -> Option<ConnectionCounts> {
+        let started = Some(Instant::now()).filter(|it| *it >= self.next_count_at)?;
+        let counts = ConnectionCounts::count().ok()?;
+        self.next_count_at = started + (started.elapsed() * COUNT_PAUSE_FACTOR).max(COUNT_INTERVAL);
+        Some(counts)
+    }
+
+    /// Brings nginx to the wanted servers, and returns the connections of its old workers.
+    async fn reconcile(&mut self) -> Result<BTreeMap<u32, WorkerConnections>, String> {
+        let (binary, pid_file) = match &mut self.nginx {
+            Some(nginx) => nginx,
+            none => {
+                let binary = NginxBinary::find()?;
+                let pid_file =
+                    binary.pid_file(&test_or_regenerate(&binary, &self.groups, &self.data_dir)?);
+                none.insert((binary, pid_file))
+            }
+        };
+        let workers = NginxWorkers::find(pid_file);
+        let current = workers.as_ref().map(|it| it.current.clone()).unwrap_or_default();
+        let is_reloaded = current != self.current_workers || self.tested_mtimes.is_empty();
+        if is_reloaded {
+            self.groups.iter_mut().for_each(NginxGroup::on_external_reload);
+        }
+        // A person's mistake must hold up the next permit, and not only the next drain.
+        if is_reloaded
+            || self.tested_mtimes.iter().any(|(path, changed)| *changed != modified_at(path))
+        {
+            // After a renewal, the person's reload has failed, and a group must not write the refused files again.
+            let tested = binary.test();
+            let is_rejected = tested.is_err();
+            let texts =
+                tested.or_else(|_| test_or_regenerate(binary, &self.groups, &self.data_dir))?;
+            self.needs_reload |= is_rejected;
+            let paths = texts.iter().flat_map(|(file, _)| [file.clone(), file.with_file_name("")]);
+            let paths = paths.chain(self.groups.iter().map(NginxGroup::snippets_directory));
+            self.tested_mtimes = paths.map(|path| (path.clone(), modified_at(&path))).collect_map();
+            if is_reloaded || is_rejected {
+                *pid_file = binary.pid_file(&texts);
+                self.groups.iter_mut().for_each(|it| it.read_layout(binary, &texts));
+            }
+        }
+        for worker in &current {
+            self.targets
+                .entry(*worker)
+                .or_insert_with(|| self.groups.iter().flat_map(NginxGroup::targets).collect_set());
+        }
+        let empty = |is_shutting_down: bool| match workers.is_ok() && !is_shutting_down {
+            true => EmptyList::Allowed,
+            false => EmptyList::Forbidden,
+        };
+        self.needs_reload |=
+            self.groups.iter().any(|group| group.is_outdated(binary, empty(self.is_shutting_down)));
+        let workers = if self.needs_reload {
+            if !self.is_shutting_down && self.groups.iter().any(NginxGroup::differs_from_disk) {
+                self.is_shutting_down = shutdown::is_in_progress().await;
+            }
+            let empty = empty(self.is_shutting_down);
+            let _lock =
+                managed_upstream::lock(&self.data_dir).map_err(|error| error.to_string())?;
+            let reloaded = async {
+                let is_due = |group: &&mut NginxGroup| {
+                    group.differs_from_disk() || group.is_outdated(binary, empty)
+                };
+                for group in self.groups.iter_mut().filter(is_due) {
+                    group.write(binary, &self.data_dir, empty)?;
+                }
+                NginxWorkers::find(pid_file)?.reload().await
+            };
+            let reloaded = reloaded.await;
+            self.groups.iter().try_for_each(|it| it.write_fallback_list(binary))?;
+            reloaded?
+        } else {
+            workers?
+        };
+        self.needs_reload = false;
+        self.targets.retain(|id, _| workers.current.contains(id) || workers.old.contains(id));
+        self.current_workers.clone_from(&workers.current);
+        workers.old_worker_connections()
+    }
+}
+
+fn modified_at(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|it| it.modified()).ok()
+}
+
+impl LocalBalancer for NginxController {
+    async fn poll(&mut self) -> Vec<BalancerObservation> {
+        join_all(self.groups.iter_mut().map(|it| it.probe_servers(&self.data_dir))).await;
+        let open = self.count_connections();
+        self.groups.iter_mut().for_each(|it| it.count_requests(open.as_ref()));
+        let old_workers = match &self.failure {
+            Some((at, reason)) if at.elapsed() < RETRY_DELAY => Err(reason.clone()),
+            _ => {
+                let old_workers = self.reconcile().await;
+                if let Err(error) = &old_workers
+                    && self.failure.as_ref().is_none_or(|(_, earlier)| earlier != error)
+                {
+                    tracing::error!(error, "nginx does not follow the servers");
+                }
+                self.failure =
+                    old_workers.as_ref().err().map(|reason| (Instant::now(), reason.clone()));
+                old_workers
+            }
+        };
+        if let Ok(old_workers) = &old_workers {
+            self.groups.iter_mut().for_each(|group| group.update_closure(old_workers));
+        }
+        let observation = |group: &NginxGroup| {
+            let servers = old_workers
+                .as_ref()
+                .map_err(Clone::clone)
+                .and_then(|old_workers| group.server_states(old_workers, &self.targets));
+            let status = servers
+                .map_or_else(|reason| BalancerStatus::Unreadable { reason }, BalancerStatus::Seen);
+            BalancerObservation {
+                group: group.name.clone(),
+                status,
+                warnings: group.warnings.clone(),
+                site: group.site(),
+                closure: group.closure,
+            }
+        };
+        self.groups.iter().map(observation).collect()
+    }
+
+    /// The next look writes the list. A new server gets users only after a check, so the change cannot harm the others.
+    async fn update_servers(
+        backend: &mut ServerListUpdate<'_>,
+        next: &ServerList,
+    ) -> Result<(), String> {
+        backend.managed.list.clone_from(next);
+        backend.store()
+    }
+}

@@ -1,0 +1,71 @@
+//! Texts for an nginx that serves only its own server, behind an outer balancer.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use baton_base::id::GroupName;
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
+
+use super::files::generated_upstream_name;
+
+/// Values of headers that differ from those of a first balancer, with `@` for the beginning of the group's variables. nginx has
+/// put the client's address in place of that of the outer balancer by then.
+pub(super) const HEADERS: [(&str, &str); 2] =
+    [("X-Forwarded-Proto", "$@_scheme"), ("X-Forwarded-For", "$remote_addr")];
+
+/// Headers that some frameworks prefer to these, and that an outer balancer may pass on from the client.
+pub(super) const DROPPED_HEADERS: [&str; 4] =
+    ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Port"];
+
+/// Location that passes a health check to the service. No user gets there.
+pub(super) const SERVICE_CHECK_LOCATION: &str = "@baton-service";
+
+/// Returns the lines for the block `http`. `prefix` is the beginning of the group's variables.
+pub(super) fn http_lines(prefix: &str, external: &ExternalBalancer) -> String {
+    let networks = String::from_iter(external.networks.iter().map(|it| format!("{it} 1; ")));
+    format!(
+        "geo $realip_remote_addr ${prefix}_outer {{ default 0; {networks}}}\n\
+         map ${prefix}_outer$http_x_forwarded_proto ${prefix}_scheme {{ default http; ~*^1https$ https; }}\n"
+    )
+}
+
+/// Source of the answers to the health path.
+#[derive(Clone, Copy, Default)]
+pub(super) struct HealthSource {
+    /// Address of the node's own health path.
+    pub(super) agent: Option<SocketAddr>,
+    /// Whether the server is drained, and so is to stay out also while no daemon runs.
+    pub(super) is_drained: bool,
+}
+
+/// Returns the lines of the site, apart from its `listen` and its main location.
+///
+/// The node's `agent` answers the health path. While no daemon runs, any answer of the service but a 5xx will do, because requests must not
+/// depend on the daemon.
+pub(super) fn site_lines(
+    group: &GroupName,
+    external: &ExternalBalancer,
+    HealthSource { agent, is_drained: is_withdrawn }: HealthSource,
+) -> String {
+    let fallback = if is_withdrawn {
+        "return 503".to_owned()
+    } else {
+        format!("proxy_pass http://{}", generated_upstream_name(group))
+    };
+    let mut text = String::new();
+    for network in &external.networks {
+        let _ = write!(text, "set_real_ip_from {network};\n    ");
+    }
+    let agent_pass = agent.map_or_else(
+        || "return 502".to_owned(),
+        |address| format!("proxy_pass http://{address}/{group}"),
+    );
+    format!(
+        "{text}real_ip_header X-Forwarded-For;\n    real_ip_recursive on;\n    absolute_redirect off;\n    \
+         location = {HEALTH_PATH} {{\n        access_log off;\n        {agent_pass};\n        proxy_method GET;\n        proxy_connect_timeout 1s;\n        \
+         proxy_read_timeout 1s;\n        proxy_intercept_errors off;\n        recursive_error_pages on;\n        error_page 502 504 = {SERVICE_CHECK_LOCATION};\n    }}\n    \
+         location {SERVICE_CHECK_LOCATION} {{\n        access_log off;\n        {fallback};\n        proxy_intercept_errors on;\n        \
+         error_page 301 302 303 307 308 400 401 403 404 405 = @baton-alive;\n    }}\n    \
+         location @baton-alive {{ access_log off; return 200; }}"
+    )
+}

@@ -1,0 +1,131 @@
+//! Sites of nginx that lead to a group by HTTP.
+
+use std::collections::BTreeMap;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_base::limits::PAGE_BYTES_MAX;
+use baton_rollout::agent::visit::BalancerSite;
+
+use super::binary::NginxBinary;
+use super::blocks::Block;
+use super::files::GroupPaths;
+use super::layout::GroupLayout;
+use super::syntax;
+use crate::site_frontend::{self, FrontendLookup, SiteFrontend, VisitTracking};
+
+/// Headers of a site that a visit repeats, and the bytes of each name.
+const HEADERS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 64;
+
+/// Looks for the entrance to a group in the files that nginx would load. Blocks.
+pub(crate) fn find(group: &GroupName) -> FrontendLookup {
+    let Ok(binary) = NginxBinary::find() else { return FrontendLookup::Unknown };
+    let Ok(texts) = binary.test() else { return FrontendLookup::Unknown };
+    let (config, paths) = (syntax::parse(&texts), GroupPaths::for_group(group));
+    match GroupLayout::from_config(&config, &paths, binary.default_log()) {
+        GroupLayout { frontend: Some(entrance), is_logged: true, .. } => {
+            FrontendLookup::Found(SiteFrontend {
+                tracking: VisitTracking::Logged(paths.log),
+                ..entrance
+            })
+        }
+        GroupLayout { frontend: Some(entrance), .. } => FrontendLookup::Found(entrance),
+        GroupLayout { upstream: Some(_), is_used: false, .. } => FrontendLookup::Missing(format!(
+            "no site of nginx leads to {group} yet. Write `include {};` into a location of your site, and reload nginx",
+            paths.location.display()
+        )),
+        _ => FrontendLookup::Unknown,
+    }
+}
+
+/// Returns the entrance that most users take, among those to these blocks.
+pub(super) fn preferred_frontend(blocks: &[Block<'_>]) -> Option<SiteFrontend> {
+    let by_http =
+        blocks.iter().filter(|block| block.pass().is_some_and(|it| it.scheme == "http://"));
+    site_frontend::preferred(by_http.flat_map(|block| {
+        let names = block
+            .site()
+            .children_named("server_name")
+            .flat_map(|directive| (1..directive.words.len()).map(|at| directive.word(at)));
+        let host =
+            names.filter_map(site_frontend::literal_host_name).min_by_key(|it| it == "localhost");
+        let path = match block.pattern() {
+            ("" | "^~" | "=", path) if path.starts_with('/') => Some(path),
+            // A named location gets what `try_files` has not found.
+            ("", name) if name.starts_with('@') => Some("/"),
+            _ => None,
+        };
+        // The service gets the path of the location, unless `proxy_pass` or `rewrite` gives it another.
+        let pass_path =
+            block.pass().map(|it| it.rest).filter(|it| it.starts_with('/') && !it.contains('$'));
+        let inside = pass_path
+            .or(path.filter(|_| block.directive.children_named("rewrite").next().is_none()));
+        let front_page =
+            inside.filter(|it| (2..=PAGE_BYTES_MAX).contains(&it.len())).map(str::to_owned);
+        let mut listens =
+            Vec::from_iter(block.site().children_named("listen").map(|it| it.words.clone()));
+        if listens.is_empty() {
+            listens.push(vec!["listen", "80"]);
+        }
+        listens.retain(|words| !words.iter().any(|it| matches!(*it, "proxy_protocol" | "quic")));
+        listens.into_iter().filter_map(move |words| {
+            let address = site_frontend::local_address(words.get(1)?)?;
+            let site = BalancerSite {
+                headers: headers(block, host.as_deref(), (address.port(), words.contains(&"ssl"))),
+                host: host.clone(),
+                is_https: words.contains(&"ssl"),
+                front_page: front_page.clone(),
+            };
+            Some(SiteFrontend {
+                address,
+                site,
+                path: path?.to_owned(),
+                tracking: VisitTracking::Untracked,
+            })
+        })
+    }))
+}
+
+/// Returns the headers that a block adds to a request from this machine. They reach the mesh's log, so a fixed text that could be a
+/// secret is left out, and so is a variable whose value only nginx knows.
+fn headers(
+    block: &Block<'_>,
+    host: Option<&str>,
+    (port, is_https): (u16, bool),
+) -> BTreeMap<String, String> {
+    let mut hides_scheme = false;
+    let known = block.effective("proxy_set_header", |_| true).into_iter().filter_map(|line| {
+        let name = line.word(1).to_ascii_lowercase();
+        let is_public = name.starts_with("x-forwarded-") || name == "x-script-name";
+        let value = match line.word(2) {
+            "$scheme" => if is_https { "https" } else { "http" }.to_owned(),
+            "$https" if is_https => "on".to_owned(),
+            "$host" | "$http_host" | "$server_name" => host?.to_owned(),
+            "$server_port" => port.to_string(),
+            "$remote_addr" | "$proxy_add_x_forwarded_for" => "127.0.0.1".to_owned(),
+            "$request_id" => "0".repeat(32),
+            fixed @ ("on" | "off" | "true" | "1" | "http" | "https" | "80" | "443") => {
+                fixed.to_owned()
+            }
+            path if is_public
+                && path.starts_with('/')
+                && path.len() <= PAGE_BYTES_MAX
+                && !path.contains('$') =>
+            {
+                path.to_owned()
+            }
+            other => {
+                let text = format!("{name} {other}");
+                hides_scheme |=
+                    ["ssl", "https", "proto", "scheme"].iter().any(|word| text.contains(word));
+                return None;
+            }
+        };
+        (name.len() <= NAME_BYTES_MAX).then_some((name, value))
+    });
+    let mut known = known.take(HEADERS_MAX).collect_map();
+    // This entry says that a visit tells of HTTPS in all the ways in which nginx does.
+    known.retain(|name, _| !hides_scheme || name != "x-forwarded-proto");
+    known
+}

@@ -1,0 +1,433 @@
+//! Lines of a person's configuration that work against baton, or that one of its includes doubles or cancels.
+//!
+//! Each remark has an edit that helps. It leaves the service its paths and headers, or the remark says what changes.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use baton_base::collect::CollectTree as _;
+use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_rollout::agent::server_list::ServerList;
+
+use super::blocks::{Block, PassDirective};
+use super::files::{GroupPaths, HEADERS, is_managed};
+use super::includes::DirectiveEdit;
+use super::layout::{self, GroupLayout};
+use super::log_placement::{self, is_off};
+use super::syntax::Directive;
+use super::takeover;
+use crate::haproxy_config::HostResolver;
+
+/// Lines that one remark names.
+const LINES_MAX: usize = 20;
+
+/// Configuration with one group.
+pub(super) struct ConfigLinter<'a> {
+    pub(super) config: &'a Directive<'a>,
+    pub(super) paths: &'a GroupPaths,
+    pub(super) layout: &'a GroupLayout,
+    pub(super) list: &'a ServerList,
+    pub(super) lookup: HostResolver<'a>,
+    /// File to which nginx logs without any directive.
+    pub(super) default_log: &'a str,
+    /// Whether a cookie may keep each user on one version.
+    pub(super) has_cookie: bool,
+}
+
+fn warning(effect: ConfigImpact, problem: String, fix: String) -> BalancerConfigWarning {
+    BalancerConfigWarning { effect, problem, fix }
+}
+
+fn include(file: &Path) -> String {
+    format!("include {};", file.display())
+}
+
+fn advise_replace(line: &Directive<'_>, new: &str) -> String {
+    DirectiveEdit::Replace(line, new.to_owned()).to_string()
+}
+
+fn advise_add(line: &Directive<'_>, new: &str) -> String {
+    DirectiveEdit::Add(line, new.to_owned()).to_string()
+}
+
+/// Returns the lines `proxy_set_header` that would hold in a block without baton's include.
+fn custom_headers<'a>(block: &Block<'a>) -> Vec<&'a Directive<'a>> {
+    block.effective("proxy_set_header", |it| !is_managed(it.file))
+}
+
+fn sets_header(headers: &[&Directive<'_>], name: &str) -> bool {
+    headers.iter().any(|it| it.word(1).eq_ignore_ascii_case(name))
+}
+
+/// Returns the lines that give a location further headers, and keep those that it inherits.
+fn with_headers(block: &Block<'_>, new: &[(&str, &str)]) -> String {
+    let is_in_block = |header: &Directive<'_>| {
+        block.location().block.iter().any(|other| std::ptr::eq(other, header))
+    };
+    let repeated = custom_headers(block)
+        .into_iter()
+        .filter(|it| !new.is_empty() && !is_in_block(it))
+        .map(Directive::text);
+    let new = new.iter().map(|(name, value)| format!("proxy_set_header {name} {value};"));
+    String::from_iter(new.chain(repeated).map(|it| format!(" {it}")))
+}
+
+/// Whether an edit of a line would reach blocks with different headers, because they include its file.
+fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
+    let texts =
+        |block: &Block<'_>| Vec::from_iter(custom_headers(block).into_iter().map(Directive::text));
+    let has_line = |block: &&Block<'_>| {
+        block
+            .directive
+            .block
+            .iter()
+            .any(|directive| directive.file == line.file && directive.span == line.span)
+    };
+    blocks.iter().filter(has_line).map(texts).collect_set().len() > 1
+}
+
+impl<'a> ConfigLinter<'a> {
+    /// Returns the remarks, the worst first.
+    pub(super) fn warnings(&self) -> Vec<BalancerConfigWarning> {
+        let Some(upstream) = &self.layout.upstream else { return Vec::new() };
+        let (blocks, proxying) =
+            (Block::all(self.config), layout::proxying_blocks(self.config, upstream));
+        let mut all =
+            Vec::from_iter(blocks.iter().filter_map(|it| self.check_bypass(it, &blocks, upstream)));
+        if proxying.is_empty() && all.is_empty() {
+            all.push(self.unused_upstream_hint(upstream));
+        }
+        all.extend(
+            blocks.iter().flat_map(|block| self.check_location_include(block, &blocks, upstream)),
+        );
+        all.extend(blocks.iter().filter_map(|block| self.check_generated_site(block)));
+        all.extend(blocks.iter().filter_map(|it| self.check_small_includes(it)));
+        let uncounted = proxying.iter().flat_map(|it| self.check_logging(it));
+        all.extend(
+            uncounted
+                .map(|(problem, edit)| warning(ConfigImpact::Uncounted, problem, edit.to_string())),
+        );
+        all.extend(proxying.iter().filter_map(|it| self.check_cookie(it)));
+        all.sort_by_key(|it| it.effect);
+        // One edit may help many locations.
+        let mut seen_fixes = BTreeSet::new();
+        all.retain(|it| seen_fixes.insert(it.fix.clone()));
+        all
+    }
+
+    /// Returns the edits after which baton counts all requests of the group, keeps each user on one version, and can close its locations.
+    pub(super) fn missing_includes(&self) -> Vec<DirectiveEdit<'a>> {
+        let mut edits = Vec::new();
+        for block in self
+            .layout
+            .upstream
+            .iter()
+            .flat_map(|upstream| layout::proxying_blocks(self.config, upstream))
+        {
+            let has_own_cookie =
+                !block.effective("userid", |line| !is_managed(line.file)).is_empty();
+            let cookie =
+                self.check_cookie(&block).filter(|_| !has_own_cookie).map(|_| &self.paths.cookie);
+            let page =
+                (!self.paths.closes_in_maintenance(&block)).then_some(&self.paths.maintenance);
+            edits.extend(
+                cookie
+                    .into_iter()
+                    .chain(page)
+                    .map(|file| DirectiveEdit::Add(block.location(), include(file))),
+            );
+            edits.extend(self.check_logging(&block).into_iter().map(|(_, edit)| edit));
+        }
+        edits
+    }
+
+    /// Returns the remark on a configuration that has no line for the group yet.
+    pub(super) fn unused_upstream_hint(&self, upstream: &str) -> BalancerConfigWarning {
+        let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
+        warning(
+            ConfigImpact::Unused,
+            format!("no site uses the upstream {upstream}"),
+            format!("{fix}  {}", include(&self.paths.location)),
+        )
+    }
+
+    /// Names a line that sends requests to servers of the group, and not through its upstream.
+    fn check_bypass(
+        &self,
+        block: &Block<'_>,
+        blocks: &[Block<'_>],
+        upstream: &str,
+    ) -> Option<BalancerConfigWarning> {
+        let PassDirective { directive, scheme, target, rest } = block.pass()?;
+        let mut settings = block.self_and_ancestors().flat_map(|it| it.children_named("set"));
+        let setting = settings.find(|it| it.word(1) == target);
+        let address =
+            setting.map_or(target, |set| set.word(2).rsplit("://").next().unwrap_or_default());
+        let mut upstreams =
+            self.config.children_named("http").flat_map(|it| it.children_named("upstream"));
+        let bypasses = match upstreams.find(|it| it.word(1).eq_ignore_ascii_case(address)) {
+            Some(other) => {
+                takeover::is_unmanaged(other)
+                    && !takeover::members(other, self.list, self.lookup).is_empty()
+            }
+            None => takeover::node_at(address, self.list, self.lookup).is_some(),
+        };
+        let is_in_block = block.directive.block.iter().any(|it| std::ptr::eq(it, directive));
+        if !bypasses || !is_in_block {
+            return None;
+        }
+        let (line, new) = match setting {
+            Some(line) => (line, line.text().replacen(address, upstream, 1)),
+            None => (directive, format!("{} {scheme}{upstream}{rest};", directive.word(0))),
+        };
+        // nginx takes its default `Host` from the line, and the redirects that it rewrites.
+        let (custom, is_http) = (custom_headers(block), directive.word(0) == "proxy_pass");
+        let names_target = custom.iter().any(|header| {
+            header.word(2).contains("$proxy_host") || header.word(2).contains("$proxy_port")
+        });
+        let mut others = blocks
+            .iter()
+            .filter(|other_block| std::ptr::eq(other_block.location(), block.location()))
+            .filter_map(Block::pass);
+        let is_alone = others.all(|it| std::ptr::eq(it.directive, directive)) && setting.is_none();
+        let redirect = match rest {
+            _ if rest.contains('$') || !block.effective("proxy_redirect", |_| true).is_empty() => {
+                String::new()
+            }
+            "" => format!(" proxy_redirect {scheme}{target}/ /;"),
+            _ => format!(" proxy_redirect {scheme}{target}{rest} {};", block.pattern().1),
+        };
+        let kept = with_headers(block, &[("Host", target)]) + &redirect;
+        let fix = if !is_http
+            || (sets_header(&custom, "Host") && !names_target && !is_shared(line, blocks))
+        {
+            advise_replace(line, &new)
+        } else if names_target || !is_alone || is_shared(line, blocks) {
+            let caveat = "where the header Host is nginx's default or $proxy_host, it then becomes";
+            format!(
+                "{caveat} {upstream}. If the service needs {address}, set that there. Then {}",
+                advise_replace(line, &new)
+            )
+        } else if block.directive.word(0) == "location" {
+            advise_replace(line, &(new + &kept))
+        } else {
+            format!(
+                "{}\n    {}",
+                advise_replace(line, &new),
+                advise_add(block.location(), kept.trim_start())
+            )
+        };
+        let effect = if self.layout.is_used { ConfigImpact::Around } else { ConfigImpact::Unused };
+        let problem = format!(
+            "{directive} goes around the upstream {upstream}, so its requests fail during a restart"
+        );
+        Some(warning(effect, problem, fix))
+    }
+
+    /// Names the lines that the include for a whole location doubles or cancels.
+    fn check_location_include(
+        &self,
+        block: &Block<'_>,
+        blocks: &[Block<'_>],
+        upstream: &str,
+    ) -> Vec<BalancerConfigWarning> {
+        let Some(line) = block.directive.find_include(&self.paths.location) else {
+            return Vec::new();
+        };
+        let custom = custom_headers(block);
+        // The service keeps what it has got from the include, WebSockets above all.
+        let missing = HEADERS.iter().filter(|it| !sets_header(&custom, it.name));
+        let missing =
+            Vec::from_iter(missing.filter_map(|it| Some((it.name, *it.equivalents.first()?))));
+        let inline_fix = format!(
+            "proxy_pass http://{upstream}; proxy_http_version 1.1;{}",
+            with_headers(block, &missing)
+        );
+        let is_shared = is_shared(line, blocks);
+        let inline_fix = match is_shared {
+            true => format!(
+                "other places with other headers share {line}. Here, write in its place:  {inline_fix}"
+            ),
+            false => advise_replace(line, &inline_fix),
+        };
+        let has_local_headers =
+            block.directive.children_named("proxy_set_header").any(|it| !is_managed(it.file));
+        let is_equivalent = |header: &Directive<'_>| {
+            let known = HEADERS
+                .iter()
+                .find(|proxy_header| proxy_header.name.eq_ignore_ascii_case(header.word(1)));
+            known.map(|it| it.equivalents.contains(&header.word(2)))
+        };
+        let hidden = Vec::from_iter(
+            custom.iter().filter(|it| is_equivalent(it).is_none()).map(|it| it.text()),
+        );
+        // Beside the include, a site can add headers, and cannot change those of baton.
+        let fix = match has_local_headers
+            || is_shared
+            || custom.iter().any(|it| is_equivalent(it) == Some(false))
+        {
+            true => inline_fix.clone(),
+            false => advise_add(line, &hidden.join(" ")),
+        };
+        let is_affected = |header: &&&Directive<'_>| match has_local_headers {
+            true => is_equivalent(header).is_some(),
+            false => is_equivalent(header) != Some(true),
+        };
+        let lines = Vec::from_iter(
+            custom.iter().filter(is_affected).take(LINES_MAX).map(ToString::to_string),
+        );
+        let verb = if has_local_headers { "doubles" } else { "cancels" };
+        let problem = format!("baton's include {verb} {}", lines.join(", "));
+        let mut all =
+            Vec::from_iter((!lines.is_empty()).then(|| warning(ConfigImpact::Harm, problem, fix)));
+        let ends_with_status = |try_files: &&Directive<'_>| {
+            try_files.words.last().is_some_and(|it| it.starts_with('='))
+        };
+        all.extend(block.directive.children_named("try_files").filter(ends_with_status).map(|try_files| {
+            let problem = format!(
+                "{try_files} answers each request that names no file, so the service never gets it"
+            );
+            warning(ConfigImpact::Harm, problem, format!("remove {try_files}"))
+        }));
+        for name in ["proxy_http_version", "proxy_connect_timeout"] {
+            let included_value = block.directive.children_named(name).next().map(|it| it.word(1));
+            let outer = block.effective(name, |it| !is_managed(it.file));
+            all.extend(outer.iter().filter(|it| Some(it.word(1)) != included_value).map(
+                |directive| {
+                    let fix = format!("if that matters, {inline_fix}");
+                    warning(
+                        ConfigImpact::Overridden,
+                        format!("baton's include cancels {directive}"),
+                        fix,
+                    )
+                },
+            ));
+        }
+        all
+    }
+
+    /// Names a header of a person that does not reach the service through baton's site.
+    fn check_generated_site(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
+        block.directive.find_include(&self.paths.proxy)?;
+        let is_usual = |line: &Directive<'_>| {
+            HEADERS.iter().any(|other| {
+                other.name.eq_ignore_ascii_case(line.word(1))
+                    && other.equivalents.contains(&line.word(2))
+            })
+        };
+        let is_inherited = |line: &Directive<'_>| {
+            !block.directive.block.iter().any(|other| std::ptr::eq(other, line))
+        };
+        let line =
+            custom_headers(block).into_iter().find(|line| is_inherited(line) && !is_usual(line))?;
+        let directory = self.paths.proxy.file_stem().unwrap_or_default().display();
+        let fix =
+            format!("write that line into /etc/nginx/baton-domain/{directory}/headers.location");
+        Some(warning(ConfigImpact::Harm, format!("baton's site cancels {line}"), fix))
+    }
+
+    /// Names what the includes for the log and the cookie double or cancel.
+    fn check_small_includes(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
+        if let Some(second) = layout::duplicate_cookie(block.directive, self.paths) {
+            let problem =
+                format!("baton's cookie for canaries would double {second}, so no site gets it");
+            return Some(warning(ConfigImpact::NoCookie, problem, format!("remove {second}")));
+        }
+        let line = block.directive.find_include(&self.paths.log_include)?;
+        if self.layout.logging.in_locations.is_some() && self.paths.is_included_by(block.directive)
+        {
+            let problem = format!("{line} doubles the log in baton's other include");
+            return Some(warning(ConfigImpact::Overridden, problem, format!("remove {line}")));
+        }
+        let is_alone = block.directive.children_named("access_log").all(|it| is_managed(it.file));
+        let overridden = *log_placement::custom_logs(block)?.first().filter(|_| is_alone)?;
+        Some(warning(
+            ConfigImpact::Harm,
+            format!("{line} cancels {overridden}"),
+            advise_add(line, &overridden.text()),
+        ))
+    }
+
+    /// Names the lines because of which baton's log misses requests that a block sends to the group.
+    fn check_logging(&self, block: &Block<'a>) -> Vec<(String, DirectiveEdit<'a>)> {
+        let kind = block.pass().map_or("", |pass| pass.directive.word(0).trim_end_matches("_pass"));
+        let switch = format!("{kind}_intercept_errors");
+        let mut switches =
+            block.self_and_ancestors().flat_map(|it| &it.block).filter(|it| it.word(0) == switch);
+        let intercepts = switches.next().is_some_and(|it| it.word(1) == "on");
+        // nginx makes these two answers itself.
+        let applies = |page: &&Directive<'_>| {
+            intercepts || page.words.iter().any(|it| matches!(*it, "502" | "504"))
+        };
+        let mut ends = vec![(None, block.clone())];
+        for page in
+            block.effective("error_page", |line| !is_managed(line.file)).into_iter().filter(applies)
+        {
+            let uri = page.word(page.words.len() - 1);
+            let inner = uri.starts_with(['/', '@', '$']).then(|| block.redirect_targets(uri));
+            ends.extend(inner.into_iter().flatten().map(|it| (Some(page), it)));
+        }
+        // The service can send a request to these by `X-Accel-Redirect`.
+        let internal = block
+            .redirect_targets("$any")
+            .into_iter()
+            .filter(|it| it.directive.children_named("internal").next().is_some());
+        ends.extend(
+            internal
+                .filter(|location| location.pass().is_none() && location.pattern().0 != "=")
+                .map(|it| (None, it)),
+        );
+        ends.retain(|(_, end)| !self.layout.logging.covers(end, self.paths));
+        let gap = |(page, end): (Option<&Directive<'_>>, Block<'a>)| {
+            let (cause, fix) = self.missing_log(&end);
+            let problem = match page {
+                Some(page) => {
+                    format!("{page} leads failed requests to where baton does not count them")
+                }
+                None => format!("baton does not count the requests that end below {cause}"),
+            };
+            (problem, fix)
+        };
+        ends.into_iter().map(gap).collect()
+    }
+
+    /// Returns the line that keeps baton's log from a block, and the edit that brings it there.
+    fn missing_log(&self, end: &Block<'a>) -> (String, DirectiveEdit<'a>) {
+        let line = include(&self.paths.log_include);
+        let Some(source) = self.layout.logging.logging_block(end, self.paths) else {
+            let site = end.site();
+            return (
+                site.to_string(),
+                DirectiveEdit::Add(site, format!("access_log {}; {line}", self.default_log)),
+            );
+        };
+        let mut logs = source.children_named("access_log").filter(|it| !is_managed(it.file));
+        let cause = logs.find(|it| !is_off(source) || it.word(1) == "off").unwrap_or(source);
+        let fix = match (source.word(0), is_off(source)) {
+            ("http", _) => DirectiveEdit::Add(end.site(), line),
+            // `off` would turn off baton's log, too.
+            (_, true) => DirectiveEdit::Replace(cause, format!("access_log /dev/null; {line}")),
+            (_, false) => DirectiveEdit::Add(cause, line),
+        };
+        (cause.to_string(), fix)
+    }
+
+    /// Names a block that sends users to the group, and gives them no cookie for canaries.
+    fn check_cookie(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
+        let has_cookie = |ancestor: &Directive<'_>| {
+            self.paths.is_included_by(ancestor) || ancestor.includes(&self.paths.cookie)
+        };
+        let could_have =
+            self.has_cookie && self.layout.method.is_none() && !self.layout.rejects_cookie;
+        let line = block
+            .pass()
+            .filter(|_| could_have && !block.self_and_ancestors().any(has_cookie))?
+            .directive;
+        let problem = format!("during a canary, the users of {line} see both versions");
+        Some(warning(
+            ConfigImpact::NoCookie,
+            problem,
+            advise_add(block.site(), &include(&self.paths.cookie)),
+        ))
+    }
+}

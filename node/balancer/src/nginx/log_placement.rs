@@ -1,0 +1,187 @@
+//! Blocks in which nginx writes baton's log. It logs a request where that ends, and an `access_log` turns off all inherited ones.
+//!
+//! baton's line in the block `http` serves all sites that have no log of their own. Another site has a line beside that log, or gets
+//! both from the include of its location.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::blocks::Block;
+use super::files::{GroupPaths, is_managed};
+use super::syntax::Directive;
+
+/// Log of a site, in words that depend on no other line of the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SiteLog {
+    pub(super) path: String,
+    /// Definition of its format; `None` for nginx's own.
+    pub(super) format: Option<String>,
+    /// Value of its `if=`.
+    pub(super) condition: Option<String>,
+}
+
+/// Places of baton's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogPlacement {
+    /// Whether it is in the block `http`. As the only one there, it would turn off nginx's default log.
+    pub(super) is_in_http: bool,
+    /// If it is in the include for locations: the logs that it turns off there, and that the include repeats. Each has the names of
+    /// the sites that it is for; none if it is for all.
+    pub(super) in_locations: Option<BTreeMap<SiteLog, BTreeSet<String>>>,
+}
+
+impl LogPlacement {
+    /// Chooses the places. `default_log` is the file to which nginx logs without any directive.
+    pub(super) fn from_config(
+        config: &Directive<'_>,
+        paths: &GroupPaths,
+        default_log: &str,
+    ) -> Self {
+        let Some(http) = config.children_named("http").next() else { return Self::default() };
+        let is_in_http = http.children_named("access_log").any(|it| !is_managed(it.file));
+        let plain = Self { is_in_http, in_locations: None };
+        let blocks = Vec::from_iter(
+            Block::all(config)
+                .into_iter()
+                .filter(|block| paths.is_included_by(block.directive) && !is_off(block.directive)),
+        );
+        if blocks.iter().all(|it| plain.covers(it, paths)) {
+            return plain;
+        }
+        Self { is_in_http, in_locations: logs_to_repeat(http, &blocks, paths, default_log) }
+    }
+
+    /// Returns the block whose logs hold for a request that ends in `block`.
+    pub(super) fn logging_block<'a>(
+        &self,
+        block: &Block<'a>,
+        paths: &GroupPaths,
+    ) -> Option<&'a Directive<'a>> {
+        block.self_and_ancestors().find(|ancestor| {
+            let is_other = |log: &Directive<'_>| {
+                ![&paths.location, &paths.proxy, &paths.http]
+                    .iter()
+                    .any(|generated| log.file == *generated)
+            };
+            self.is_in(ancestor, paths) || ancestor.children_named("access_log").any(is_other)
+        })
+    }
+
+    /// Whether baton's log gets a request that ends in `block`.
+    pub(super) fn covers(&self, block: &Block<'_>, paths: &GroupPaths) -> bool {
+        self.logging_block(block, paths).is_some_and(|it| self.is_in(it, paths) && !is_off(it))
+    }
+
+    fn is_in(&self, block: &Directive<'_>, paths: &GroupPaths) -> bool {
+        (self.is_in_http && block.word(0) == "http")
+            || (self.in_locations.is_some() && paths.is_included_by(block))
+            || block.includes(&paths.log_include)
+    }
+}
+
+/// Whether a block turns off all logs, also those beside that line.
+pub(super) fn is_off(block: &Directive<'_>) -> bool {
+    block.children_named("access_log").any(|it| it.word(1) == "off")
+}
+
+/// Returns the logs of a person that hold in a block, or would without baton's lines; `None` if that is nginx's default.
+pub(super) fn custom_logs<'a>(block: &Block<'a>) -> Option<Vec<&'a Directive<'a>>> {
+    let logs = block.effective("access_log", |it| !is_managed(it.file));
+    let is_off = logs.iter().any(|it| it.word(1) == "off");
+    (!logs.is_empty()).then(|| if is_off { Vec::new() } else { logs })
+}
+
+/// Returns the logs that `blocks` inherit; `None` if one of them cannot be repeated.
+fn logs_to_repeat(
+    http: &Directive<'_>,
+    blocks: &[Block<'_>],
+    paths: &GroupPaths,
+    default_log: &str,
+) -> Option<BTreeMap<SiteLog, BTreeSet<String>>> {
+    let (defined, mut sites) = (defined_variables(http), Vec::new());
+    for block in blocks {
+        let name = block.site().children_named("server_name").next().map_or("", |it| it.word(1));
+        let logs = match custom_logs(block) {
+            _ if block.directive.children_named("access_log").any(|it| !is_managed(it.file)) => {
+                Vec::new()
+            }
+            None => vec![SiteLog { path: default_log.to_owned(), format: None, condition: None }],
+            Some(logs) => logs
+                .into_iter()
+                .map(|it| standalone_log(it, http, &defined, paths))
+                .collect::<Option<_>>()?,
+        };
+        sites.push((name.trim_start_matches('.').to_lowercase(), logs));
+    }
+    // The include can tell its users apart only by the name of their site, and not by one that nginx fills in.
+    let is_unambiguous = |(name, logs): &(String, Vec<SiteLog>)| {
+        sites
+            .iter()
+            .all(|(other, other_logs)| other_logs == logs || (other != name && !name.contains('$')))
+    };
+    if !sites.iter().all(is_unambiguous) {
+        return None;
+    }
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    for (name, log) in sites.iter().flat_map(|(name, logs)| logs.iter().map(move |it| (name, it))) {
+        let is_for_all = sites.iter().all(|(_, logs)| logs.contains(log));
+        all.entry(log.clone()).or_default().extend((!is_for_all).then(|| name.clone()));
+    }
+    Some(all)
+}
+
+/// Returns a log without the name of its format, and without its buffer, which all lines for a file share. `None` if nginx could
+/// refuse even that one day: its directory may go, and so may a variable of the person.
+fn standalone_log(
+    log: &Directive<'_>,
+    http: &Directive<'_>,
+    defined: &BTreeSet<&str>,
+    paths: &GroupPaths,
+) -> Option<SiteLog> {
+    let (path, directory) = (log.word(1), Path::new(log.word(1)).parent());
+    let is_stable = directory == paths.log.parent()
+        || directory == Some("/dev".as_ref())
+        || path.starts_with("syslog:server=unix:");
+    let definition = http.children_named("log_format").find(|it| it.word(1) == log.word(2));
+    let format = definition.and_then(|it| Some(it.words.get(2..)?.join(" ")));
+    let condition = (3..log.words.len()).find_map(|at| log.word(at).strip_prefix("if="));
+    let uses_no_custom_variable = ![Some(path), format.as_deref(), condition]
+        .into_iter()
+        .flatten()
+        .flat_map(|it| it.split('$').skip(1).map(variable_name))
+        .any(|name| defined.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    let path = (*log.words.get(1)?).to_owned();
+    (is_stable && uses_no_custom_variable).then(|| SiteLog {
+        path,
+        format,
+        condition: condition.map(str::to_owned),
+    })
+}
+
+/// Returns the names of the variables that the configuration defines.
+fn defined_variables<'a>(http: &'a Directive<'a>) -> BTreeSet<&'a str> {
+    let mut names = BTreeSet::new();
+    for directive in http.descendants() {
+        let defined = match directive.word(0) {
+            "map" | "geo" | "split_clients" => directive.word(directive.words.len() - 1),
+            name if name.split('_').any(|part| part == "set") => directive.word(1),
+            // The blocks of geoip2 begin their lines with the variable.
+            name => name,
+        };
+        names.extend(defined.strip_prefix('$').map(variable_name));
+        let captures = directive.words.iter().flat_map(|word| word.split("(?").skip(1));
+        names.extend(
+            captures
+                .filter_map(|capture| capture.trim_start_matches('P').strip_prefix(['<', '\'']))
+                .map(variable_name),
+        );
+    }
+    names
+}
+
+/// Returns the name of a variable from the text after its `$`.
+fn variable_name(text: &str) -> &str {
+    let mut words =
+        text.trim_start_matches('{').split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    words.next().unwrap_or_default()
+}

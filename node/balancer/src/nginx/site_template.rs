@@ -1,0 +1,325 @@
+//! Texts that keep the promises of `docs/reference/sites.md` in the sites of `--domain` and `--behind`.
+//!
+//! The location that leads to the service has three layers. The outer one has baton's defaults, so that a line of a person in the
+//! middle one never doubles them. The inner locations are other *ways* to the service, which inherit the person's lines, such as a
+//! password. A request takes a way only after it has reached the middle location, so it cannot pass a location that closes its path.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use baton_base::id::{GroupName, ReleaseId};
+use baton_host::nginx::ASSET_EXTENSIONS;
+use baton_host::nginx::custom_directives::{
+    BODY_LIMIT, CustomDirectives, NginxContext, NginxDefault,
+};
+use baton_host::nginx::maintenance;
+
+use super::files::{GroupPaths, variable_prefix};
+use crate::domains::{ManagedSite, own_lines};
+
+/// Beginning of the paths of the inner locations, and of the names of the locations that lead there.
+const INNER_PATH_PREFIX: &str = "/baton-internal/";
+const NAMED_LOCATION_PREFIX: &str = "@baton-internal-";
+
+/// Beginning of the name of an upstream with the instances of the other releases.
+pub(super) const OTHER_RELEASE_PREFIX: &str = "other-release-";
+
+/// Instances that are asked for a file that another release lacks, by their release.
+pub(super) type FileSources = BTreeMap<ReleaseId, BTreeSet<SocketAddr>>;
+
+/// The sizes of the buffers must fit each other, so each gives way to all that it depends on.
+const DEFAULTS: [NginxDefault; 8] = [
+    BODY_LIMIT,
+    NginxDefault { overridden_by: &[], lines: "proxy_http_version 1.1;" },
+    NginxDefault { overridden_by: &["proxy_connect_timeout"], lines: "proxy_connect_timeout 5s;" },
+    NginxDefault { overridden_by: &["proxy_read_timeout"], lines: "proxy_read_timeout 1h;" },
+    NginxDefault { overridden_by: &["proxy_send_timeout"], lines: "proxy_send_timeout 1h;" },
+    NginxDefault { overridden_by: &["proxy_buffers"], lines: "proxy_buffers 128 8k;" },
+    NginxDefault {
+        overridden_by: &[
+            "proxy_buffer_size",
+            "proxy_buffers",
+            "proxy_busy_buffers_size",
+            "proxy_temp_file_write_size",
+        ],
+        lines: "proxy_buffer_size 64k; proxy_busy_buffers_size 64k; proxy_temp_file_write_size 1m;",
+    },
+    NginxDefault {
+        overridden_by: &["proxy_headers_hash_bucket_size", "proxy_headers_hash_max_size"],
+        lines: "proxy_headers_hash_bucket_size 128; proxy_headers_hash_max_size 1024;",
+    },
+];
+
+/// Directives by which a person decides about retries.
+const RETRY_DIRECTIVES: [&str; 3] =
+    ["proxy_next_upstream", "proxy_next_upstream_tries", "proxy_next_upstream_timeout"];
+
+/// Headers by which frameworks learn the address or the scheme, and that only a client could have set.
+const DROPPED_HEADERS: [&str; 5] =
+    ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Protocol", "Client-IP"];
+
+/// Returns whether a location is one of baton's ways, which no user can ask for.
+pub(super) fn is_internal(words: &[&str]) -> bool {
+    words.last().is_some_and(|name| {
+        name.starts_with(INNER_PATH_PREFIX) || name.starts_with(NAMED_LOCATION_PREFIX)
+    })
+}
+
+/// Returns the other spellings of a header that WSGI, Rack and PHP take for the same, as `X_Real-IP` for `X-Real-IP`.
+fn underscore_spellings(header: &str) -> Vec<String> {
+    let Some((first, rest)) = header.split_once('-') else { return Vec::new() };
+    let others = underscore_spellings(rest);
+    let after_dash = others.iter().map(|rest| format!("{first}-{rest}"));
+    let after_underscore =
+        others.iter().map(String::as_str).chain([rest]).map(|rest| format!("{first}_{rest}"));
+    after_dash.chain(after_underscore).collect()
+}
+
+/// Facts that decide the texts.
+pub(super) struct SiteTemplate<'a> {
+    group: &'a GroupName,
+    /// Beginning of the group's variables.
+    prefix: String,
+    upstream: &'a str,
+    site: &'a ManagedSite,
+    custom: &'a CustomDirectives,
+    sources: &'a FileSources,
+    in_maintenance: bool,
+}
+
+impl<'a> SiteTemplate<'a> {
+    pub(super) fn new(
+        group: &'a GroupName,
+        upstream: &'a str,
+        site: &'a ManagedSite,
+        custom: &'a CustomDirectives,
+        sources: &'a FileSources,
+    ) -> Self {
+        Self {
+            group,
+            prefix: variable_prefix(group),
+            upstream,
+            site,
+            custom,
+            sources,
+            in_maintenance: false,
+        }
+    }
+
+    /// Returns the facts for a group that may be in maintenance.
+    pub(super) fn with_maintenance(self, in_maintenance: bool) -> Self {
+        Self { in_maintenance, ..self }
+    }
+
+    /// Returns the limits for the head of a request in a block `server` that has none of the person's lines.
+    pub(super) fn default_header_limits() -> String {
+        CustomDirectives::default().request_header_defaults().join(" ")
+    }
+
+    /// Returns the lines for the block `http`.
+    pub(super) fn http_lines(&self) -> String {
+        let Self { prefix, upstream, .. } = self;
+        let mut text = self.route_map() + &self.other_release_upstreams();
+        // A failed connection has sent nothing. A quick failure of a GET may be an idle connection that the service has just closed, so
+        // that server gets it again, and no other one. The way would give the service `/` for `%2F`.
+        let _ = writeln!(
+            text,
+            "map \"$request_method $upstream_status $upstream_bytes_sent $upstream_response_time $upstream_addr $request_uri\" ${prefix}_again {{\n    \
+             default '';\n    \
+             '~*^(\\S+ ){{5}}[^?]*%2f' '';\n    \
+             '~^\\S+ 50[24] 0 ' {upstream};\n    \
+             '~^(?:GET|HEAD) 502 \\d+ 0\\.0[0-4]\\d (?<baton_server>\\S+) ' $baton_server;\n}}"
+        );
+        if self.site.behind.is_some() {
+            let _ = writeln!(
+                text,
+                "map ${prefix}_scheme/$http_host ${prefix}_public {{ default 80; '~:(?<baton_public>[0-9]+)$' $baton_public; ~^https/ 443; }}"
+            );
+        }
+        text
+    }
+
+    /// Returns the variable that chooses a request's way. The first pattern that fits counts.
+    ///
+    /// nginx passes a chunked answer on at once, and still buffers it for a slow client. But it holds back small pieces if it encrypts
+    /// them for HTTP/1, and all of an answer that only the end of its connection ends. Requests that may meet this get no buffer.
+    /// A way sends the path as nginx has decoded it, so a path whose spelling may matter stays.
+    fn route_map(&self) -> String {
+        let path = r"^\S+ \S* \S+ [^? ]*";
+        let files = (!self.sources.is_empty())
+            .then(|| (format!(r"~*^(GET|HEAD) \S* \S+ [^? ]*\.({ASSET_EXTENSIONS})[? ]"), "file"));
+        let patterns = [(format!("~*{path}(%2f|//)"), "''")].into_iter().chain(files).chain([
+            (format!(r"~{path}(/\.|[^-\w/.~:@,;=+*!&()? ])"), "''"),
+            (r"~* \S*text/event-stream".to_owned(), "stream"),
+            (format!(r"~{path}\.\w{{2,5}}[? ]"), "''"),
+            (r"~^\S+ on HTTP/1".to_owned(), "stream"),
+        ]);
+        let patterns = patterns.filter(|_| !self.custom.has_uninherited_directive());
+        let lines = String::from_iter(
+            patterns.map(|(pattern, route)| format!("    '{pattern}' {route};\n")),
+        );
+        format!(
+            "map \"$request_method $https $server_protocol $request_uri $http_accept\" ${}_way {{\n    default '';\n{lines}}}\n",
+            self.prefix
+        )
+    }
+
+    /// Returns an upstream for each release with the instances of the others, and the variable that names it for an instance.
+    fn other_release_upstreams(&self) -> String {
+        let Self { prefix, upstream, .. } = self;
+        let (mut text, mut choices) = (String::new(), String::new());
+        for (number, (release, instances)) in self.sources.iter().enumerate() {
+            let name = format!("{OTHER_RELEASE_PREFIX}{number}-of-{upstream}");
+            let others = self
+                .sources
+                .iter()
+                .filter(|(other, _)| *other != release)
+                .flat_map(|(_, others)| others);
+            let servers = String::from_iter(
+                others.map(|address| format!("    server {address} max_fails=0;\n")),
+            );
+            let _ = writeln!(text, "upstream {name} {{\n{servers}}}");
+            choices.extend(
+                instances.iter().map(|address| format!("    '~(^| )\\Q{address}\\E$' {name};\n")),
+            );
+        }
+        format!(
+            "{text}map $upstream_addr ${prefix}_other {{\n    default {upstream};\n{choices}}}\n"
+        )
+    }
+
+    /// Returns the lines by which the middle location reaches the service.
+    pub(super) fn proxy_lines(&self) -> String {
+        let prefix = &self.prefix;
+        let (scheme, port) = match self.site.behind.is_some() {
+            true => (format!("${prefix}_scheme"), format!("${prefix}_public")),
+            false => ("$scheme".to_owned(), "$server_port".to_owned()),
+        };
+        let host = format!("$host${prefix}_port");
+        let client_headers = [
+            ("X-Forwarded-Host", host.as_str()),
+            ("X-Forwarded-Proto", &scheme),
+            ("X-Forwarded-Port", &port),
+            ("X-Forwarded-For", "$remote_addr"),
+            ("X-Real-IP", "$remote_addr"),
+        ];
+        let client_headers =
+            client_headers.into_iter().chain(DROPPED_HEADERS.map(|name| (name, "''")));
+        let upgrade = format!("${prefix}_upgrade");
+        let others =
+            [("Host", host.as_str()), ("Upgrade", "$http_upgrade"), ("Connection", &upgrade)];
+        let mut text = format!("proxy_pass http://{};\n", self.upstream);
+        text.extend(
+            self.in_maintenance
+                .then(|| maintenance::error_page(self.custom) + maintenance::REJECT_DIRECTIVE),
+        );
+        for (name, value) in others.into_iter().chain(client_headers.clone()) {
+            if !self.custom.has_header(NginxContext::Location, "proxy_set_header", name) {
+                let _ = writeln!(text, "proxy_set_header {name} {value};");
+            }
+        }
+        for name in client_headers.flat_map(|(name, _)| underscore_spellings(name)) {
+            let _ = writeln!(text, "proxy_set_header {name} '';");
+        }
+        text
+    }
+
+    /// Returns the lines of the outer location.
+    fn default_lines(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(
+            self.custom.applicable_defaults(&DEFAULTS).into_iter().map(str::to_owned),
+        );
+        // Debian's nginx compresses pages, and for that holds back a page that comes in parts.
+        lines.extend((!self.custom.has_in_site(&["gzip"])).then(|| "gzip off;".to_owned()));
+        if self.controls_retries() {
+            lines.push(format!(
+                "proxy_next_upstream off;\n        error_page 502 504 = {NAMED_LOCATION_PREFIX}again;"
+            ));
+        } else if !self.custom.has(&RETRY_DIRECTIVES) {
+            lines.push(
+                "proxy_next_upstream_tries 2;\n        proxy_next_upstream_timeout 6s;".to_owned(),
+            );
+        }
+        lines
+    }
+
+    /// Returns whether baton decides about a second attempt. nginx would also repeat a request that has just ended a service. baton
+    /// needs `error_page` for that, which would turn off a person's pages, and lead out of the location in which their `if` holds.
+    fn controls_retries(&self) -> bool {
+        !self.custom.has(&RETRY_DIRECTIVES)
+            && !self.custom.has(&["error_page", "proxy_intercept_errors"])
+            && !self.custom.has_uninherited_directive()
+    }
+
+    /// Returns the lines of a block `server` that serve the group.
+    pub(super) fn server_lines(&self) -> String {
+        let Self { prefix, upstream, .. } = self;
+        let (custom, proxy) = (own_lines(self.group), GroupPaths::for_group(self.group).proxy);
+        let (custom, proxy, defaults) =
+            (custom.display(), proxy.display(), self.default_lines().join("\n        "));
+        let again = match self.controls_retries() {
+            true => format!("\n                error_page 502 504 = {NAMED_LOCATION_PREFIX}again;"),
+            false => String::new(),
+        };
+        let unbuffered = if self.custom.has(&["proxy_buffering"]) {
+            ""
+        } else {
+            "\n                proxy_buffering off;"
+        };
+        let head = String::from_iter(
+            self.custom
+                .request_header_defaults()
+                .into_iter()
+                .map(|line| format!("{line}\n    "))
+                .chain(self.in_maintenance.then(|| maintenance::location() + "    ")),
+        );
+        format!(
+            "{head}include {custom}/*.conf;
+    location / {{
+        {defaults}
+        location / {{
+            include {proxy};
+            include {custom}/*.location;
+            if (${prefix}_way) {{ set $baton_uri $uri; rewrite ^ {INNER_PATH_PREFIX}${prefix}_way last; }}
+            location = {INNER_PATH_PREFIX}stream {{
+                internal; rewrite ^ $baton_uri break;
+                proxy_pass http://{upstream};{unbuffered}
+            }}
+            location = {INNER_PATH_PREFIX}file {{
+                internal; rewrite ^ $baton_uri break;
+                proxy_pass http://{upstream};
+                proxy_intercept_errors on;
+                error_page 404 = {NAMED_LOCATION_PREFIX}other;{again}
+            }}
+            location = {INNER_PATH_PREFIX}other {{
+                internal; rewrite ^ $baton_uri break;
+                proxy_pass http://${prefix}_other;
+            }}
+            location = {INNER_PATH_PREFIX}again {{
+                internal;
+                if (${prefix}_again = '') {{ set $baton_status $upstream_status; }}
+                if ($baton_status = 504) {{ return 504; }}
+                if (${prefix}_again = '') {{ return 502; }}
+                rewrite ^ $baton_uri break;
+                proxy_pass http://${prefix}_again;
+                proxy_next_upstream error timeout; proxy_next_upstream_tries 3; proxy_next_upstream_timeout 11s;
+            }}
+        }}
+    }}
+    location {NAMED_LOCATION_PREFIX}other {{ set $baton_uri $uri; rewrite ^ {INNER_PATH_PREFIX}other last; }}
+    location {NAMED_LOCATION_PREFIX}again {{ set $baton_uri $uri; set $baton_status ''; rewrite ^ {INNER_PATH_PREFIX}again last; }}"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_underscore_spellings_are_generated() {
+        assert_eq!(underscore_spellings("X-Real-IP"), ["X-Real_IP", "X_Real_IP", "X_Real-IP"]);
+        assert!(underscore_spellings("Forwarded").is_empty());
+    }
+}

@@ -1,0 +1,168 @@
+//! `--balancer`: the node beside a balancer runs `baton lb … --apply` for a group whose definition names that node.
+//!
+//! The command restarts the daemon, so it runs as a process of its own, and leaves its result in a file.
+
+use std::fs::{self};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_base::id::GroupName;
+use baton_protocol::node::Node;
+use baton_rollout::legacy_text::NOT_ASSIGNED;
+use serde::{Deserialize, Serialize};
+
+use crate::domains::SiteGrant;
+use baton_api::settings::BalancerSetup;
+use baton_api::systemctl::systemctl;
+use baton_files::access::FileAccess;
+use baton_host::config::Config;
+use baton_host::provisioning_records::{self, UnfinishedProvisioning};
+use baton_host::snippet_files;
+
+/// Configuration of HAProxy on Debian and on Red Hat.
+const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
+
+/// Runs the command in its arguments. Its output gets the name of its result only at its end.
+const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
+
+/// Question of another node: how far the setup for a group is. The first one begins it.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BalancerSetupRequest {
+    /// Group that the balancer is to get.
+    pub set_up_balancer: GroupName,
+}
+
+impl BalancerSetupRequest {
+    /// Refuses a setup that no operator has asked for, or that would give users to a server which nobody has admitted.
+    pub fn check(&self, local_node: &Node) -> Result<(), String> {
+        let (cluster, name) = (local_node.cluster(), &self.set_up_balancer);
+        let group = cluster.groups().get(name);
+        if group.is_some_and(|group| {
+            group.external_balancer().is_some() && group.members.contains_key(&local_node.id())
+        }) {
+            let is_provisioned = SiteGrant::load(name)?.is_some_and(|it| it.behind.is_some());
+            return is_provisioned.then_some(()).ok_or_else(|| format!("it is not prepared for an outer balancer. Run there: baton server prepare -g {name}"));
+        }
+        if !group
+            .and_then(|it| it.settings.definition.as_ref())
+            .is_some_and(|it| it.balancers.contains(&local_node.id()))
+        {
+            return Err(format!("no command {NOT_ASSIGNED} {name}"));
+        }
+        if let Some(group) = group.filter(|group| {
+            !group.watchers.contains(&local_node.id())
+                && !group.snippet_targets(local_node.id()).is_empty()
+        }) {
+            // The command asks again after these words, and another server passes the key on meanwhile.
+            let snippets = local_node.snippets(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
+            if !snippet_files::are_active(
+                name,
+                &snippets.for_targets(&group.snippet_targets(local_node.id())),
+            ) {
+                return Err(format!(
+                    "it lacks the group's own lines. Run there: baton server prepare -g {name}. To do without them, run there: baton lb nginx -g {name} --apply"
+                ));
+            }
+        }
+        match group
+            .into_iter()
+            .flat_map(|it| it.members.keys())
+            .find(|node| !cluster.may_read(name, **node))
+        {
+            Some(node) => Err(format!(
+                "{0} has joined {name} by itself, and would get its users. To allow that: baton server allow {0} --group {name}",
+                cluster.node_name(*node)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the next step. Blocks.
+    pub fn respond(&self, config: &Config) -> BalancerSetup {
+        self.advance(config).unwrap_or_else(|why| BalancerSetup::Failed { why })
+    }
+
+    fn advance(&self, config: &Config) -> Result<BalancerSetup, String> {
+        let (group, directory) = (&self.set_up_balancer, &config.run_dir);
+        let base = directory.join(format!("{group}+balancer"));
+        let file = |extension: &str| PathBuf::from(format!("{}.{extension}", base.display()));
+        let failed = |error: std::io::Error| format!("{}: {error}", base.display());
+        FileAccess::Private.ensure_directory(directory).map_err(failed)?;
+        // The process inherits the lock, and so has it for as long as it lives.
+        let lock = FileAccess::Private.create_file(file("lock")).map_err(failed)?;
+        if lock.try_lock().is_err() {
+            return Ok(BalancerSetup::Working);
+        }
+        let take = |extension| {
+            let text = fs::read_to_string(file(extension)).ok()?;
+            fs::remove_file(file(extension)).ok().map(|()| text.trim().to_owned())
+        };
+        if let Some(words) = take("done") {
+            return Ok(BalancerSetup::Done { words });
+        }
+        if let Some(why) = take("failed") {
+            return Err(why.replace("baton: ", ""));
+        }
+        if config.balancer.groups().any(|(it, _)| it == group) && take("running").is_none() {
+            return Ok(BalancerSetup::Done { words: format!("its balancer has {group} already") });
+        }
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", SCRIPT]).arg(&base).arg(std::env::current_exe().map_err(failed)?);
+        command.arg("--data-dir").arg(&config.data_dir).arg("--socket").arg(&config.api_socket);
+        command.args(["lb"]).args(lb_arguments(config, group)?).args(["-g", group.as_str()]);
+        let mut running = command.stdin(lock).spawn().map_err(failed)?;
+        std::thread::spawn(move || running.wait());
+        Ok(BalancerSetup::Working)
+    }
+}
+
+/// Returns the arguments of `baton lb` for the balancer that runs here. What a person has written there is not for the mesh to replace.
+fn lb_arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, String> {
+    let by_hand = format!(
+        "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
+    );
+    match (is_unit_active("nginx"), is_unit_active("haproxy")) {
+        (true, _) if SiteGrant::load(group)?.is_some_and(|it| it.behind.is_some()) => {
+            Ok(vec!["nginx", "--apply"])
+        }
+        _ if !config.balancer.manages_backends => {
+            Err(format!("its node.toml has follow = false. Run there: {by_hand}"))
+        }
+        (true, false) => Ok(vec!["nginx", "--apply"]),
+        (false, true) if has_backend(Path::new(HAPROXY_FILE), group) => Err(format!(
+            "HAProxy has a backend {group} already. To let baton take it over, run there: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
+        )),
+        (false, true) => Ok(vec!["haproxy", "--apply", HAPROXY_FILE]),
+        (true, true) => {
+            Err(format!("both nginx and HAProxy run there. Choose one, and run there: {by_hand}"))
+        }
+        (false, false) => Err(format!(
+            "neither nginx nor HAProxy runs there. Start one of them, and repeat this command. Or let baton set up nginx: baton group create {group} --default-server"
+        )),
+    }
+}
+
+fn is_unit_active(unit: &str) -> bool {
+    systemctl(&["is-active", "--quiet", unit]).is_ok()
+}
+
+/// Returns whether this server runs no balancer that a person has set up, so that baton may set up nginx for a group. Blocks.
+pub fn has_no_custom_balancer(group: &GroupName) -> bool {
+    // An earlier command may have ended after it has started nginx.
+    let started_by_baton = || {
+        let unfinished = provisioning_records::load::<UnfinishedProvisioning>(
+            &UnfinishedProvisioning::path(group),
+        );
+        unfinished.ok().flatten().is_some_and(|record| record.has_new_nginx)
+            || SiteGrant::load(group).ok().flatten().is_some_and(|grant| grant.is_default_server)
+    };
+    !is_unit_active("haproxy") && (!is_unit_active("nginx") || started_by_baton())
+}
+
+fn has_backend(file: &Path, group: &GroupName) -> bool {
+    let text = String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
+    text.lines().map(str::split_whitespace).any(|mut words| {
+        matches!(words.next(), Some("backend" | "listen")) && words.next() == Some(group.as_str())
+    })
+}

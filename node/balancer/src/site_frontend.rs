@@ -1,0 +1,98 @@
+//! Entrance of a site: the address at which the balancer on this machine takes the requests that it sends to a group.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use baton_base::id::GroupName;
+use baton_rollout::agent::visit::BalancerSite;
+
+use crate::haproxy_config::frontend;
+use crate::haproxy_config::managed_upstream::ManagedUpstream;
+use crate::nginx;
+use baton_host::config::BalancerKind;
+
+/// Bytes of a site's name.
+const HOST_NAME_BYTES_MAX: usize = 253;
+
+/// Way from this machine into a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteFrontend {
+    /// Address on which the balancer listens.
+    pub address: SocketAddr,
+    /// Name and scheme of the site.
+    pub site: BalancerSite,
+    /// Path from which on requests go to the group.
+    pub path: String,
+    /// Way in which the balancer records a visit.
+    pub tracking: VisitTracking,
+}
+
+/// Trace that a visit leaves in a balancer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VisitTracking {
+    /// The requests are counted like those of users.
+    Counted,
+    /// This log tells which server has answered.
+    Logged(PathBuf),
+    /// Nothing is recorded for baton.
+    Untracked,
+}
+
+/// Result of the search for an entrance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FrontendLookup {
+    /// Users come in here.
+    Found(SiteFrontend),
+    /// No site leads to the group. The text says what to add.
+    Missing(String),
+    /// The configuration does not tell, or the group does not get requests by HTTP.
+    Unknown,
+}
+
+/// Looks for the entrance to a group in the configuration that its mandate names. Blocks.
+pub fn find(data_dir: &Path, group: &GroupName) -> FrontendLookup {
+    let Ok(Some(managed)) = ManagedUpstream::load(data_dir, group) else {
+        return FrontendLookup::Unknown;
+    };
+    match managed.balancer {
+        BalancerKind::Nginx => nginx::find_frontend(group),
+        BalancerKind::Haproxy => std::fs::read_to_string(&managed.file)
+            .map_or(FrontendLookup::Unknown, |text| {
+                frontend::find(&text, &managed.backend, &managed.file)
+            }),
+    }
+}
+
+/// Returns the entrance that most users take: one with a name, with HTTPS, and for the whole site.
+pub(crate) fn preferred(all: impl Iterator<Item = SiteFrontend>) -> Option<SiteFrontend> {
+    all.min_by_key(|candidate| {
+        (
+            candidate.path.len(),
+            !candidate.site.is_https,
+            candidate.site.host.is_none(),
+            candidate.address.is_ipv6(),
+        )
+    })
+}
+
+/// Parses `80`, `*:80`, `10.0.0.1:80` or `[::]:80`, and returns the address at which this machine reaches it.
+pub(crate) fn local_address(text: &str) -> Option<SocketAddr> {
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some(both) => both,
+        None if text.contains(['.', ':']) => (text, "80"),
+        None => ("", text),
+    };
+    let ip = match host.trim_matches(['[', ']']) {
+        "" | "*" | "0.0.0.0" | "localhost" => IpAddr::from(Ipv4Addr::LOCALHOST),
+        "::" => Ipv6Addr::LOCALHOST.into(),
+        ip => ip.parse().ok()?,
+    };
+    Some(SocketAddr::new(ip, port.parse().ok()?))
+}
+
+/// Returns the name of a site, unless it is a pattern or a placeholder such as `_`.
+pub(crate) fn literal_host_name(name: &str) -> Option<String> {
+    let name = name.trim_start_matches('.');
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
+    (is_plain && (1..=HOST_NAME_BYTES_MAX).contains(&name.len())).then(|| name.to_lowercase())
+}

@@ -1,0 +1,44 @@
+//! Question to all servers before a build, so that a person learns at once of all that is missing.
+
+use baton_base::id::GroupName;
+use baton_spec::service::{BuildSpec, ServiceFile};
+
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::request::PlanRequest;
+use baton_api::requirements::RequirementsRequest;
+use baton_service::requirements::detection;
+use baton_service::requirements::missing::RequirementsReport;
+
+/// Refuses a build that would fail here, or whose release some server could not run. The plan for that release has the doubts about those.
+pub(super) async fn check(
+    context: &ClientContext,
+    group: &GroupName,
+    file: &ServiceFile,
+    build: &BuildSpec,
+) -> Result<(), CommandError> {
+    let plan = PlanRequest {
+        group: group.clone(),
+        release: None,
+        directory: None,
+        service: None,
+        allow_downtime: false,
+    };
+    let plan = context.client.plan(&plan).await?;
+    let servers =
+        plan.installs.iter().chain(&plan.restarts).filter_map(|it| it.parse().ok()).collect();
+    let request = RequirementsRequest { servers, demands: Some(detection::before_build(file)) };
+    let missing_for_release = context.client.needs(&group, &request).await?.rejection_message();
+    let RequirementsReport { certain, doubts, .. } =
+        RequirementsReport::check("the build", &detection::for_build(file, build)).await;
+    let here = context.client.status().await?.node.unwrap_or_default();
+    doubts.iter().for_each(|doubt| context.console.warn(&format!("warning: on {here}: {doubt}")));
+    let lines = Vec::from_iter(
+        certain.map(|it| format!("on {here}: {it}")).into_iter().chain(missing_for_release),
+    );
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(CommandError::refused(format!("nothing was built, because\n{}", lines.join("\n"))))
+    }
+}

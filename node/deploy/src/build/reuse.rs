@@ -1,0 +1,67 @@
+//! Files of an earlier build, for a release that differs from it only in the parts of `baton.toml` that no build depends on.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+
+use baton_release::build::EarlierBuild;
+use baton_spec::service::{self, ServiceFile};
+
+use super::sources::SourcesHash;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_files::file::replace;
+use baton_files::runnable::{SERVICE_FILE, read_service_file};
+use baton_host::store::copy_release;
+use baton_source::definition::release_tree_path;
+use baton_source::{CheckoutDir, temporary_directory};
+
+/// Returns a copy of the newest of these releases that was built from the same `sources`, with the new `baton.toml`, and its runtimes. Returns `None` if
+/// this server has no such release, or if `baton.toml` is unchanged too: then a person has asked for another build.
+pub(super) async fn copy_matching_build(
+    context: &ClientContext,
+    builds: impl Iterator<Item = &EarlierBuild>,
+    sources: SourcesHash,
+    (text, file): (&str, &ServiceFile),
+) -> Result<Option<(CheckoutDir, BTreeMap<String, String>)>, CommandError> {
+    let inputs = |file: &ServiceFile| {
+        (
+            file.build.as_ref().map(|build| build.recipe.clone()),
+            file.exclude.clone(),
+            file.runtime.tools.clone(),
+            file.ships_runtime(),
+        )
+    };
+    let builds = Vec::from_iter(builds.filter(|it| it.other_values.is_empty()));
+    let releases = context.client.releases().await?;
+    let matching = builds.into_iter().filter_map(|earlier| {
+        let staged = releases
+            .iter()
+            .find(|release| release.staged_here && release.id == earlier.id.to_string())?;
+        let tree = release_tree_path(&context.data_dir, staged);
+        let earlier_text = read_service_file(&tree).ok()??;
+        // The hash also proves that the build has left its `baton.toml` as it was.
+        let is_match = earlier.sources == Some(sources.with_definition(&earlier_text))
+            && service::parse(&earlier_text).is_ok_and(|it| inputs(&it) == inputs(file));
+        is_match.then_some((earlier, tree, &staged.runtimes, earlier_text))
+    });
+    let newest = matching
+        .max_by_key(|(it, ..)| it.sequence)
+        .filter(|(.., earlier_text)| earlier_text != text);
+    let Some((EarlierBuild { id, service, version, .. }, tree, runtimes, _)) = newest else {
+        return Ok(None);
+    };
+    let temp_dir = temporary_directory()?;
+    if let Err(error) = copy_release(*id, &tree, temp_dir.path(), &AtomicBool::new(false)) {
+        context.print_progress(|| {
+            format!("the files of release {service} {version} cannot be used again: {error}")
+        });
+        return Ok(None);
+    }
+    let path = temp_dir.path().join(SERVICE_FILE);
+    // It may be a link.
+    std::fs::remove_file(&path).and_then(|()| replace(&path, text)).map_err(CommandError::error)?;
+    context.print_progress(|| {
+        format!("only baton.toml differs from release {service} {version}, so nothing is built")
+    });
+    Ok(Some((temp_dir, runtimes.clone())))
+}

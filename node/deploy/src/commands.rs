@@ -1,0 +1,183 @@
+//! Orders about rollouts. On a server, its daemon signs them. Outside the mesh, the key signs what a server has drafted.
+
+use baton_base::codec;
+use baton_base::id::{GroupName, MeshId, ServiceName};
+use baton_mesh::trust::credential::KnownCredentials;
+use baton_release::header::Header;
+use baton_release::trust::release::{self, TrustedRelease};
+use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::cluster::signed_command::{CommandEnvelope, ExternallySignedCommand};
+
+use baton_api::client::ApiClient;
+use baton_api::context::user_name;
+use baton_api::exit::CommandError;
+use baton_api::remote_request::{CommandDraft, DraftRequest};
+use baton_api::request::{Accepted, DeployRequest, RolloutCommandRequest};
+use baton_api::view::ReleaseTraits;
+
+/// Release to deploy.
+#[derive(Clone)]
+pub(crate) struct SelectedRelease {
+    /// Id of the release, or its version if only that is known.
+    pub(crate) id: String,
+    /// Version of the release.
+    version: String,
+    /// Service of the release, if known.
+    service: Option<ServiceName>,
+    /// Facts that the plan of a server without the files would lack.
+    pub(crate) traits: Option<ReleaseTraits>,
+}
+
+impl SelectedRelease {
+    /// Returns the release with the header that this machine has signed. The server's answer says only under which id the mesh
+    /// knows it.
+    pub(crate) fn from_header(header: &Header, id: String) -> Self {
+        let (version, service) = (header.version.to_string(), Some(header.service.clone()));
+        Self { id, version, service, traits: None }
+    }
+
+    /// Returns the release with this version or id.
+    pub(crate) fn named(name: &str) -> Self {
+        Self { id: name.to_owned(), version: name.to_owned(), service: None, traits: None }
+    }
+}
+
+/// Starts the rollout of the `chosen` release.
+pub(crate) async fn deploy(
+    client: &ApiClient,
+    request: DeployRequest,
+    chosen: &SelectedRelease,
+) -> Result<Accepted, CommandError> {
+    let Some(server) = client.remote() else { return client.deploy(&request).await };
+    let DeployRequest { group, release, no_error_guard, person, .. } = request;
+    let draft_request = DraftRequest { group, release, no_error_guard, person };
+    let draft = client.draft(&draft_request).await?;
+    check_draft(
+        &draft,
+        server.signer().credential().mesh,
+        (&draft_request.group, no_error_guard),
+        chosen,
+    )?;
+    client
+        .order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft.statement))
+        .await
+}
+
+/// Gives an order about the rollout under way.
+pub async fn control_rollout(
+    client: &ApiClient,
+    group: &GroupName,
+    operation: RolloutOperation,
+) -> Result<Accepted, CommandError> {
+    let request = RolloutCommandRequest { order: operation, person: user_name() };
+    let Some(server) = client.remote() else { return client.steer(group, &request).await };
+    let draft = client.draft_steering(group, &request).await?;
+    match codec::decode::<CommandEnvelope>(&draft).map_err(CommandError::error)?.command {
+        ClusterCommand::Steer { group: named, order: drafted, .. }
+            if named == *group && drafted == operation =>
+        {
+            client.order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft)).await
+        }
+        _ => Err(CommandError::error(
+            "the server asks for a signature of another order; nothing was signed",
+        )),
+    }
+}
+
+/// Checks that the server has drafted an order to deploy this version to this group, before the key signs it. In a mesh, each version
+/// of a service belongs to one release.
+fn check_draft(
+    draft: &CommandDraft,
+    mesh: MeshId,
+    (group, skips_guard): (&GroupName, bool),
+    expected: &SelectedRelease,
+) -> Result<(), CommandError> {
+    let trusted = release::verify(&draft.release, mesh, &KnownCredentials::default());
+    let id = draft.release.id();
+    let is_expected = trusted.is_ok_and(|TrustedRelease { header, .. }| {
+        let service_matches =
+            expected.service.as_ref().is_none_or(|service| *service == header.service);
+        let version_matches =
+            header.version.as_str() == expected.version || id.to_string() == expected.version;
+        service_matches && version_matches
+    });
+    let statement: CommandEnvelope =
+        codec::decode(&draft.statement).map_err(CommandError::error)?;
+    match statement.command {
+        ClusterCommand::CreateRollout(new)
+            if is_expected
+                && new.group == *group
+                && new.release == id
+                && new.skips_guard == skips_guard
+                && !new.allow_downtime =>
+        {
+            Ok(())
+        }
+        _ => Err(CommandError::error(
+            "the server asks for a signature of another deployment; nothing was signed",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_base::id::{Generation, LogIndex, NodeId, Sequence};
+    use baton_host::store::{PackRequest, Store};
+    use baton_mesh::trust::credential::{Rights, Signer};
+    use baton_mesh::trust::key::SecretKey;
+    use baton_release::header::SignHeader as _;
+    use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
+    use baton_spec::service::MINIMAL_FILE;
+
+    use super::*;
+
+    /// A compromised server must not get another order signed.
+    #[test]
+    fn only_the_expected_command_is_signed() {
+        let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(source.path().join("baton.toml"), MINIMAL_FILE).unwrap();
+        let request = PackRequest {
+            source: source.path().to_owned(),
+            service: None,
+            version: "v1".parse().unwrap(),
+            sequence: Sequence(1),
+            expires: None,
+            origin: None,
+            build: None,
+            except: Vec::new(),
+            known: Vec::new(),
+        };
+        let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
+        let root = SecretKey::from_seed([1; 32]);
+        let (mesh, name) = (MeshId(root.public()), "ann".parse().unwrap());
+        let signer = Signer::issue(&root, root.clone(), name, Rights::all(), None);
+        let release = signer.sign(&packed.header);
+        let draft = |command| {
+            let by = NodeId([2; 32]);
+            let statement = CommandEnvelope { mesh, by, request: 1, after: LogIndex(1), command };
+            CommandDraft { statement: codec::encode(&statement), release: release.clone() }
+        };
+        let (web, db): (GroupName, GroupName) = ("web".parse().unwrap(), "db".parse().unwrap());
+        let new = NewRollout {
+            group: web.clone(),
+            release: release.id(),
+            expected: Generation(1),
+            direction: RolloutDirection::Forward,
+            person: String::new(),
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let deploy = draft(ClusterCommand::CreateRollout(new));
+        let v1 = SelectedRelease::from_header(&packed.header, String::new());
+        assert!(check_draft(&deploy, mesh, (&web, false), &v1).is_ok());
+        assert!(check_draft(&deploy, mesh, (&db, false), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, true), &v1).is_err());
+        assert!(check_draft(&deploy, MeshId([3; 32]), (&web, false), &v1).is_err());
+        let v2 = SelectedRelease { version: "v2".to_owned(), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, (&web, false), &v2).is_err());
+        let other = SelectedRelease { service: Some("other".parse().unwrap()), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, (&web, false), &other).is_err());
+        let remove = ClusterCommand::Remove { node: NodeId([2; 32]), person: String::new() };
+        assert!(check_draft(&draft(remove), mesh, (&web, false), &v1).is_err());
+    }
+}

@@ -1,0 +1,150 @@
+//! Order of the releases for a group. On one server, they are made in the order of their commands, so that older code replaces no newer code.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{ChunkHash, GroupName};
+
+use crate::{DeployOptions, build};
+use baton_api::context::ClientContext;
+use baton_api::exit::{CommandError, Exit};
+use baton_files::access::FileAccess;
+use baton_files::file::replace_private;
+use baton_source::upload::cache::UploadCache;
+
+/// Longest wait for the build of an earlier command.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Right to build for a group, or to make a release of an upload. One process on a server has it at a time.
+pub(super) struct ReleaseLock {
+    _lock: File,
+    /// File with the `wish` of the group's last upload, and the id of its release.
+    last_upload_path: PathBuf,
+    /// Text that is the same for commands that ask for the same release, while builds get the same variables.
+    fingerprint: Option<String>,
+    /// Versions that the mesh had when the turn began.
+    known_versions: BTreeSet<String>,
+}
+
+impl ReleaseLock {
+    /// Waits for the turn.
+    pub(super) async fn acquire(
+        context: &ClientContext,
+        request: &DeployOptions,
+        upload: Option<ChunkHash>,
+    ) -> Result<Self, CommandError> {
+        let DeployOptions { group, service, version, .. } = request;
+        let (directory, started) = (UploadCache::open_default()?.directory, Instant::now());
+        let (lock, earlier) =
+            enqueue(&directory.join(format!("{group}.queue"))).map_err(CommandError::error)?;
+        let mut is_reported = false;
+        while earlier.iter().any(is_locked) || build::is_in_progress(group) {
+            if started.elapsed() >= LOCK_TIMEOUT {
+                return Err(CommandError {
+                    message: format!(
+                        "another release for {group} is still being made on this server"
+                    ),
+                    exit: Exit::Conflict,
+                });
+            }
+            if !std::mem::replace(&mut is_reported, true) {
+                let here = context.client.status().await?.node.unwrap_or_default();
+                context.print_progress(|| {
+format!("waits for an earlier command, which is making a release for {group}. To stop its build, on {here}: systemctl stop baton-build@{group}")
+                });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let builds = context.client.builds(&group).await?;
+        let (variables, past) = (builds.variables, context.client.past_rollouts(group).await?);
+        let released = builds.releases.iter().map(|release| release.version.to_string());
+        let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect_set();
+        let fingerprint = upload.map(|upload| {
+            serde_json::to_string(&(upload.to_string(), service, version, variables))
+        });
+        let fingerprint = fingerprint.transpose().map_err(CommandError::error)?;
+        Ok(Self {
+            _lock: lock,
+            last_upload_path: directory.join(format!("{group}.last")),
+            fingerprint,
+            known_versions: known,
+        })
+    }
+
+    /// Returns the release that an earlier command has made of the same files, unless its service has a newer one.
+    pub(super) async fn earlier_release(
+        &self,
+        context: &ClientContext,
+    ) -> Result<Option<String>, CommandError> {
+        let Some(fingerprint) = &self.fingerprint else { return Ok(None) };
+        let (last_upload, all) = (
+            fs::read_to_string(&self.last_upload_path).unwrap_or_default(),
+            context.client.releases().await?,
+        );
+        let found = all.iter().find(|release| {
+            release.registered
+                && release.staged_here
+                && last_upload.strip_prefix(fingerprint) == Some(&release.id)
+        });
+        let Some(release) = found.filter(|found| {
+            all.iter()
+                .all(|other| other.service != found.service || other.sequence <= found.sequence)
+        }) else {
+            return Ok(None);
+        };
+        context.print_progress(|| format!("release {} {} was made of these files before; to make another one, choose a new --version", release.service, release.version));
+        Ok(Some(release.id.clone()))
+    }
+
+    /// Refuses a finished build if the group has got a release that was made meanwhile, as on another server. That may be newer code.
+    pub(super) async fn check_overtaken(
+        &self,
+        context: &ClientContext,
+        group: &GroupName,
+    ) -> Result<(), CommandError> {
+        let past = context.client.past_rollouts(group).await?;
+        let Some(other) = past.first().filter(|last| !self.known_versions.contains(&last.version))
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "{} was deployed to {group} during this build, and may be newer, so these files are not deployed. To replace it, run the same command again",
+            other.version
+        );
+        Err(CommandError { message, exit: Exit::Conflict })
+    }
+
+    /// Records the release of the upload, for a command that repeats this one.
+    pub(super) fn record(&self, release: &str) -> Result<(), CommandError> {
+        let Some(fingerprint) = &self.fingerprint else { return Ok(()) };
+        replace_private(&self.last_upload_path, &format!("{fingerprint}{release}")).map_err(
+            |error| CommandError::error(format!("{}: {error}", self.last_upload_path.display())),
+        )
+    }
+}
+
+/// Takes the last place in a queue, which is a directory with a locked file for each process. Returns that file, and those before it.
+fn enqueue(queue: &Path) -> io::Result<(File, Vec<File>)> {
+    let directory = FileAccess::Private.ensure_directory(queue).and_then(|()| File::open(queue))?;
+    directory.lock()?;
+    let mut earlier = Vec::new();
+    for entry in fs::read_dir(queue)? {
+        let path = entry?.path();
+        match File::open(&path)? {
+            ticket if is_locked(&ticket) => earlier.push(ticket),
+            _ => fs::remove_file(path)?,
+        }
+    }
+    let own = FileAccess::Private.create_file(queue.join(std::process::id().to_string()))?;
+    own.lock().map(|()| (own, earlier))
+}
+
+fn is_locked(ticket: &File) -> bool {
+    ticket.try_lock_shared().is_err()
+}

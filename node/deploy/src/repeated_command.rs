@@ -1,0 +1,149 @@
+//! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
+//! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
+//! the second order follows the rollout or tries it again: see [`baton_rollout::cluster::repeated_command`].
+
+use baton_base::id::Version;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::cluster::command::RolloutDirection;
+
+use super::{DeployOptions, plan, seeding};
+use crate::build;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::request::{Accepted, RolloutQuery};
+use baton_api::view::{RolloutPlan, RolloutView};
+use baton_host::store::ReleaseFile;
+use baton_service::adopted::changes;
+use baton_source::{ReleaseSource, definition};
+
+/// Check before the long steps, which refuses what would be refused for any release.
+pub(crate) struct DeployPreflight {
+    pub(crate) plan: RolloutPlan,
+    /// Version of a rollout that the request may repeat. Then the check waits until the files are known.
+    pub(crate) in_progress: Option<Version>,
+}
+
+impl DeployPreflight {
+    pub(crate) async fn run(
+        context: &ClientContext,
+        request: &DeployOptions,
+    ) -> Result<Self, CommandError> {
+        let plan = plan::for_request(context, request, None).await?;
+        let in_progress = match request.direction {
+            RolloutDirection::Once => None, // a follower tries no release twice
+            _ => version_in_progress(context, request, &plan).await,
+        };
+        let preflight = Self { plan, in_progress };
+        if preflight.in_progress.is_none() {
+            preflight.check(context, request)?;
+        }
+        Ok(preflight)
+    }
+
+    fn check(&self, context: &ClientContext, request: &DeployOptions) -> Result<(), CommandError> {
+        plan::check_plan(&self.plan, request)?;
+        let blocker =
+            changes::first_deploy_blocker(&context.data_dir, &request.group, &request.what);
+        blocker
+            .filter(|_| context.client.remote().is_none())
+            .map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
+    }
+
+    /// Returns the id of the release under way, if it was made of this source. Otherwise completes the check.
+    pub(crate) async fn repeated_release(
+        &self,
+        context: &ClientContext,
+        request: &DeployOptions,
+        source: &ReleaseSource,
+    ) -> Result<Option<String>, CommandError> {
+        let Some(version) = &self.in_progress else { return Ok(None) };
+        match matching_release(context, request, source, version).await {
+            None => self.check(context, request).map(|()| None),
+            release => Ok(release),
+        }
+    }
+}
+
+async fn conflicting_rollout(context: &ClientContext, plan: &RolloutPlan) -> Option<RolloutView> {
+    plan.conflict.as_ref()?;
+    context.client.rollout(&plan.group, &RolloutQuery::default()).await.ok()
+}
+
+/// Returns the version of the rollout that is in the way of a plan, unless the request cannot mean that release.
+async fn version_in_progress(
+    context: &ClientContext,
+    request: &DeployOptions,
+    plan: &RolloutPlan,
+) -> Option<Version> {
+    let version = conflicting_rollout(context, plan).await?.version;
+    // A further build of a version has a suffix.
+    let may_match =
+        request.version.as_ref().is_none_or(|named| version.starts_with(named.as_str()));
+    version.parse().ok().filter(|_| may_match)
+}
+
+/// Returns the id of the release with this version, if it was made of the same source. Builds nothing.
+async fn matching_release(
+    context: &ClientContext,
+    request: &DeployOptions,
+    source: &ReleaseSource,
+    version: &Version,
+) -> Option<String> {
+    if definition::needs_build(source).ok()? {
+        let earlier = build::earlier_build(context, source, request.build_target()).await?;
+        return (earlier.version == *version).then(|| earlier.id.to_string());
+    }
+    if source.path.is_file() {
+        return Some(ReleaseFile::open(&source.path).ok()?.signed)
+            .filter(|signed| signed.header().is_ok_and(|header| header.version == *version))
+            .map(|signed| signed.id().to_string());
+    }
+    if request.version.as_ref().or(source.version.as_ref()).is_some_and(|named| named != version) {
+        return None;
+    }
+    // The store refuses other files under a version that exists.
+    let seeded =
+        seeding::seed(context, source, request.service.clone(), Some(version.clone())).await;
+    Some(seeded.ok()?.release)
+}
+
+/// Returns the rollout that is in the way of a plan, if it has the planned release.
+pub(super) async fn repeated_rollout(
+    context: &ClientContext,
+    plan: &RolloutPlan,
+) -> Option<RolloutView> {
+    conflicting_rollout(context, plan)
+        .await
+        .filter(|rollout| plan.version.as_ref() == Some(&rollout.version))
+}
+
+/// Says what has become of an order, if the mesh has answered with the rollout that was there `before`.
+pub(super) async fn report_repetition(
+    context: &ClientContext,
+    before: Option<RolloutView>,
+    accepted: &Accepted,
+) {
+    let Some(before) = before.filter(|rollout| accepted.rollout.as_ref() == Some(&rollout.id))
+    else {
+        return;
+    };
+    let now =
+        context.client.rollout(&before.group, &RolloutQuery { id: accepted.rollout.clone() }).await;
+    let state = match before.awaits_correction && now.is_ok_and(|now| !now.awaits_correction) {
+        true => "had failed, and is tried again",
+        false => "is under way already",
+    };
+    context.print_progress(|| format!("the {} {state}", before.title()));
+}
+
+/// Refuses the retry of a failed rollout if that would discard a database, which a container may have got since the first attempt.
+pub(super) fn check_retry(
+    repeated: Option<&RolloutView>,
+    plan: &RolloutPlan,
+) -> Result<(), CommandError> {
+    let is_retry = repeated.is_some_and(|rollout| rollout.awaits_correction);
+    plan.discarded
+        .as_ref()
+        .filter(|_| is_retry)
+        .map_or(Ok(()), |reason| Err(CommandError::refused(reason)))
+}

@@ -1,0 +1,125 @@
+//! Text files as people save them, which may have bytes that are no UTF-8, such as a comment in Latin-1.
+//!
+//! In the text, each such byte is a character of a private range. So a file that baton changes keeps them.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// First character of that range.
+const ESCAPE_BASE: u32 = 0x10_FE00;
+
+/// Reads a file of at most `bytes_max` bytes. A file that was cut could have another meaning.
+///
+/// # Errors
+/// The file cannot be read, is longer, or is in UTF-16.
+pub fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
+    read_from(File::open(path)?, bytes_max)
+}
+
+/// Like [`read`], for any input.
+pub fn read_from(input: impl Read, bytes_max: u64) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if input.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
+    }
+    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        return Err(io::Error::other("it is saved in UTF-16. Save it in UTF-8"));
+    }
+    Ok(decode(&bytes))
+}
+
+/// Like [`read`], for a file in TOML. Only its comments may have another encoding.
+pub fn read_toml(path: &Path, bytes_max: u64) -> io::Result<String> {
+    let text = read(path, bytes_max)?;
+    let parse = |text: &str| text.parse::<toml::Table>().ok();
+    if !text.contains(is_escaped_byte) || parse(&text) == parse(&text.replace(is_escaped_byte, "?"))
+    {
+        return Ok(text);
+    }
+    let line = |has: fn(&str) -> bool| text.lines().position(has);
+    let in_code = line(|text_line| {
+        text_line.split('#').next().is_some_and(|code| code.contains(is_escaped_byte))
+    });
+    let line = in_code.or(line(|it| it.contains(is_escaped_byte))).unwrap_or_default() + 1;
+    Err(io::Error::other(format!(
+        "line {line} has a value that is not in UTF-8. Save the file in that encoding"
+    )))
+}
+
+/// Returns the text of any bytes.
+pub fn decode(bytes: &[u8]) -> String {
+    let escape = |byte: u8| char::from_u32(ESCAPE_BASE + u32::from(byte));
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match is_escaped_byte(character) {
+                true => text.extend(character.to_string().bytes().filter_map(escape)),
+                false => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().iter().copied().filter_map(escape));
+    }
+    text
+}
+
+/// Returns the bytes that [`decode`] has got.
+pub fn encode(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for character in text.chars() {
+        match unescape_byte(character) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    bytes
+}
+
+/// Returns the text for people, with the other bytes taken for Latin-1.
+pub fn to_display_text(text: &str) -> String {
+    text.chars().map(|character| unescape_byte(character).map_or(character, char::from)).collect()
+}
+
+/// Whether a character stands for a byte that is no UTF-8.
+pub fn is_escaped_byte(character: char) -> bool {
+    unescape_byte(character).is_some()
+}
+
+fn unescape_byte(character: char) -> Option<u8> {
+    u8::try_from(u32::from(character).checked_sub(ESCAPE_BASE)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn only_a_comment_of_toml_may_be_in_latin_1() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            read_toml(file.path(), 40)
+                .map(|text| to_display_text(&text))
+                .map_err(|it| it.to_string())
+        };
+        assert_eq!(read(b"a = 1 # Gr\xf6\xdfe\r\n").unwrap(), "a = 1 # Größe\r\n");
+        assert!(read(b"# Gr\xf6\xdfe\na = 'M\xfcller'\n").unwrap_err().starts_with("line 2 "));
+        assert!(read(b"\xff\xfea\0").unwrap_err().contains("UTF-16"));
+        assert_eq!(read(&[b'#'; 41]).unwrap_err(), "it has more than 40 bytes");
+    }
+
+    #[test]
+    fn an_endless_input_is_refused() {
+        assert!(read_from(io::repeat(b'a'), 1000).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn no_byte_is_lost(bytes: Vec<u8>, text: String) {
+            let bytes = [&bytes, text.as_bytes(), "\u{10fee4}".as_bytes()].concat();
+            prop_assert_eq!(encode(&decode(&bytes)), bytes);
+        }
+    }
+}

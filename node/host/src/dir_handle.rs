@@ -1,0 +1,198 @@
+//! Open directories. A user who may write beside one could put a link in its place, and so lead root's writes elsewhere. For each file
+//! below an open directory, the kernel also walks only the path within it.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, DirEntry, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use baton_files::file::LINKS_MAX;
+use rustix::fs::{AtFlags, Mode, OFlags, Stat, linkat, open, openat, readlinkat, statat};
+use rustix::io::Errno;
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+
+use crate::{kernel, mounts};
+
+/// Directory that stays the same one, whatever happens to its name.
+#[derive(Debug)]
+pub struct DirHandle(File);
+
+/// Owner and mode of a directory, which say who can reach the files in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirPermissions {
+    /// Owner.
+    pub user: u32,
+    /// Group.
+    pub group: u32,
+    /// Permission bits.
+    pub mode: u32,
+}
+
+impl DirPermissions {
+    /// Returns the limits of a directory with these facts.
+    pub fn from_metadata(metadata: &Metadata) -> Self {
+        Self { user: metadata.uid(), group: metadata.gid(), mode: metadata.mode() & 0o7777 }
+    }
+
+    /// Returns the same limits for readers, with no writer but the daemon.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        let own = if self.user == geteuid().as_raw() { 0o700 } else { 0 };
+        Self { mode: self.mode & 0o555 | own, ..self }
+    }
+}
+
+/// Function that gets each place on a path before it is opened, and may make a directory there.
+pub type CreateDirFn = fn(&Path) -> io::Result<()>;
+
+const CREATE_NOTHING: CreateDirFn = |_| Ok(());
+
+impl DirHandle {
+    /// Opens a directory, and refuses a link in its place.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(Self(open(path, flags, Mode::empty())?.into()))
+    }
+
+    /// Opens the directory at a full path, through no link by which a user could gain anything.
+    pub fn open_checked(path: &Path) -> io::Result<Self> {
+        Self::root()?.open_relative(path, CREATE_NOTHING)
+    }
+
+    /// Returns the facts of the file at a full path, by the rule of [`Self::open_checked`].
+    pub fn metadata_checked(path: &Path) -> io::Result<Metadata> {
+        resolve(&Self::root()?.0, path, CREATE_NOTHING, &mut { LINKS_MAX })?.metadata()
+    }
+
+    /// Opens `/`.
+    pub fn root() -> io::Result<Self> {
+        Self::open(Path::new("/"))
+    }
+
+    /// Opens the directory at a path from this one, by the rule of [`Self::open_checked`].
+    pub fn open_relative(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
+        let directory = resolve(&self.0, path, make, &mut { LINKS_MAX })?;
+        Self::open(&proc_fd_path(&directory).join("."))
+    }
+
+    /// Opens a directory below this one, through no link and no mount.
+    pub fn open_subdir(&self, path: &Path) -> io::Result<Self> {
+        // The slow way also works on older kernels, and names what is in the way.
+        kernel::open_below(&self.0, path)
+            .map(Self)
+            .or_else(|_| self.open_subdir_with(path, CREATE_NOTHING))
+    }
+
+    /// Like [`Self::open_subdir`], with a function that makes what is missing.
+    pub fn open_subdir_with(&self, path: &Path, make: CreateDirFn) -> io::Result<Self> {
+        path.iter().try_fold(Self(self.0.try_clone()?), |parent, name| {
+            make(&parent.join(name))?;
+            let child = Self::open(&parent.join(name))?;
+            match child.is_on_same_mount(&parent)? {
+                true => Ok(child),
+                false => Err(io::Error::other(format!("{} is a mount point", name.display()))),
+            }
+        })
+    }
+
+    /// Returns the open directory.
+    pub fn file(&self) -> &File {
+        &self.0
+    }
+
+    /// Returns a path that leads to this directory for as long as it is open.
+    pub fn path(&self) -> PathBuf {
+        proc_fd_path(&self.0)
+    }
+
+    /// Returns such a path for an entry.
+    pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.path().join(name)
+    }
+
+    /// Returns the facts of an entry, without following a link.
+    pub fn stat(&self, entry: impl AsRef<Path>) -> io::Result<Stat> {
+        Ok(statat(&self.0, entry.as_ref(), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Opens an entry for reading. Refuses a link, and does not wait for a pipe.
+    pub fn open_file(&self, entry: impl AsRef<Path>) -> io::Result<File> {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        Ok(openat(&self.0, entry.as_ref(), flags, Mode::empty())?.into())
+    }
+
+    /// Gives an entry of another directory the same name here. Among 100,000 files, the way through `/proc` would take seconds.
+    pub fn hard_link(&self, other: &Self, entry: impl AsRef<Path>) -> io::Result<()> {
+        Ok(linkat(&other.0, entry.as_ref(), &self.0, entry.as_ref(), AtFlags::empty())?)
+    }
+
+    /// Returns the path that the directory has at the moment.
+    pub fn real_path(&self) -> io::Result<PathBuf> {
+        fs::read_link(self.path())
+    }
+
+    /// Returns the names of the entries, in order.
+    pub fn names(&self) -> io::Result<Vec<OsString>> {
+        Ok(self.entries()?.iter().map(DirEntry::file_name).collect())
+    }
+
+    /// Returns the entries, in the order of their names.
+    pub fn entries(&self) -> io::Result<Vec<DirEntry>> {
+        let mut entries = fs::read_dir(self.path())?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(DirEntry::file_name);
+        Ok(entries)
+    }
+
+    /// Returns the owner and the mode.
+    pub fn permissions(&self) -> io::Result<DirPermissions> {
+        Ok(DirPermissions::from_metadata(&self.0.metadata()?))
+    }
+
+    /// Returns whether a rename can lead from one directory to the other.
+    pub fn is_on_same_mount(&self, other: &Self) -> io::Result<bool> {
+        Ok(baton_files::mount::id(&self.0)? == baton_files::mount::id(&other.0)?)
+    }
+
+    /// Returns the mount points at this directory and below it, relative to it.
+    pub fn mount_points(&self) -> io::Result<Vec<PathBuf>> {
+        let (here, all) = (self.real_path()?, mounts::points()?);
+        Ok(all
+            .iter()
+            .filter_map(|point| Some(point.strip_prefix(&here).ok()?.to_owned()))
+            .collect())
+    }
+}
+
+fn proc_fd_path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Walks along a path, one name at a time. The link of another user may lead only to what that user owns, as Capistrano's `current` does.
+fn resolve(from: &File, path: &Path, make: CreateDirFn, links_left: &mut u32) -> io::Result<File> {
+    path.iter().try_fold(from.try_clone()?, |parent, name| {
+        // The first name of a full path is the root, which takes the place of the parent.
+        let entry_path = proc_fd_path(&parent).join(name);
+        make(&entry_path)?;
+        let entry = kernel::open_entry(&entry_path)?;
+        let metadata = entry.metadata()?;
+        if !metadata.is_symlink() {
+            return Ok(entry);
+        }
+        *links_left = links_left.checked_sub(1).ok_or(Errno::LOOP)?;
+        let target = readlinkat(&entry, "", Vec::new())?;
+        let target = Path::new(OsStr::from_bytes(target.as_bytes()));
+        let reached = resolve(&parent, target, CREATE_NOTHING, links_left)?;
+        if [0, geteuid().as_raw(), reached.metadata()?.uid()].contains(&metadata.uid()) {
+            return Ok(reached);
+        }
+        Err(io::Error::other(format!(
+            "{} is a link of another user than root, and leads to {}, which that user does not own. If that is intended, give the link to root with chown --no-dereference",
+            name.display(),
+            target.display()
+        )))
+    })
+}

@@ -1,0 +1,152 @@
+//! nginx's program: its test of the configuration, and changes that are taken back if that test fails.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use super::syntax::{self, ConfigFiles};
+use baton_files::access::FileAccess;
+use baton_files::{file, text_file};
+
+/// Largest file of the configuration in bytes.
+const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Seconds that nginx gets for its test, in which it may look up names.
+const TEST_TIMEOUT_SECONDS: &str = "30";
+
+/// Advice on a line that nginx calls a duplicate, although it is the only one.
+const LATE_MAP_SETTING_HINT: &str = ". nginx takes this setting only before the first `map`, and baton's file in conf.d has one. Move the line \
+     into the block http of nginx.conf, above the include of conf.d";
+
+/// Installed nginx.
+pub struct NginxBinary {
+    path: PathBuf,
+    /// Options with which it was built.
+    options: String,
+}
+
+impl NginxBinary {
+    /// Asks the installed nginx for its version and its options.
+    pub fn find() -> Result<Self, String> {
+        let path = crate::executable::find("nginx").ok_or("nginx is not installed here")?;
+        let output =
+            Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
+        let program = Self { path, options: String::from_utf8_lossy(&output.stderr).into_owned() };
+        // Earlier versions have no `keepalive_timeout` for an upstream.
+        match program.option("nginx/").filter(|_| program.version() < Some(vec![1, 15, 3])) {
+            Some(old) => Err(format!(
+                "baton needs nginx 1.15.3 or newer, and this is {old}. On Red Hat 8: dnf module switch-to nginx:1.22"
+            )),
+            None => Ok(program),
+        }
+    }
+
+    fn option(&self, name: &str) -> Option<&str> {
+        self.options.split_whitespace().find_map(|it| it.strip_prefix(name))
+    }
+
+    /// Returns the numbers of the version.
+    pub fn version(&self) -> Option<Vec<u32>> {
+        Some(self.option("nginx/")?.split('.').map_while(|it| it.parse().ok()).collect())
+    }
+
+    /// Returns whether nginx was built with an optional module.
+    pub fn has_module(&self, name: &str) -> bool {
+        self.option(&format!("--with-{name}")).is_some()
+    }
+
+    /// Returns whether nginx has the module for the cookie of canaries.
+    pub fn can_set_cookies(&self) -> bool {
+        self.option("--without-http_userid_module").is_none()
+    }
+
+    /// Returns the file to which nginx logs without any directive.
+    pub fn default_log(&self) -> &str {
+        self.option("--http-log-path=").unwrap_or("logs/access.log")
+    }
+
+    /// Returns the file to which nginx writes errors without any directive.
+    pub fn default_error_log(&self) -> Option<&str> {
+        self.option("--error-log-path=")
+    }
+
+    /// Returns the file with the id of the master process.
+    pub fn pid_file(&self, texts: &ConfigFiles) -> PathBuf {
+        let named = syntax::parse(texts).children_named("pid").next().map(|it| it.word(1));
+        let file = named.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
+        Path::new(self.option("--prefix=").unwrap_or("/usr/local/nginx")).join(file)
+    }
+
+    /// Lets nginx test its configuration, and returns the files that it has read.
+    pub fn test(&self) -> Result<ConfigFiles, String> {
+        let mut test = Command::new("timeout");
+        let output =
+            test.arg(TEST_TIMEOUT_SECONDS).arg(&self.path).arg("-T").stdin(Stdio::null()).output();
+        let output = output.map_err(|error| format!("nginx: {error}"))?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let cause = stderr.lines().find_map(|it| Some(it.split_once("[emerg] ")?.1));
+            // nginx may begin with the ids of its process, as in `41#41: `.
+            let is_id_char = |character: char| {
+                character.is_ascii_digit() || matches!(character, '#' | ':' | ' ')
+            };
+            let cause = cause.map_or(stderr.trim(), |it| it.trim_start_matches(is_id_char));
+            let is_late = cause.starts_with("\"map_hash_") && cause.contains("is duplicate");
+            let help = if is_late { LATE_MAP_SETTING_HINT } else { "" };
+            return Err(format!("nginx -t fails: {cause}{help}"));
+        }
+        let mut texts = ConfigFiles::new();
+        for line in String::from_utf8_lossy(&output.stdout).lines() {
+            let path =
+                line.strip_prefix("# configuration file ").and_then(|it| it.strip_suffix(':'));
+            // A file may quote such a line.
+            if let Some(path) = path.map(Path::new).filter(|candidate| {
+                candidate.is_file() && texts.iter().all(|(known, _)| known != candidate)
+            }) {
+                texts.push((path.to_owned(), read(path)?.unwrap_or_default()));
+            }
+        }
+        Ok(texts)
+    }
+
+    /// Writes files in their order, and keeps them if nginx and `accept` agree. Returns the whole configuration.
+    pub fn apply(
+        &self,
+        files: &[(PathBuf, String)],
+        accept: impl FnOnce(&ConfigFiles) -> Result<(), String>,
+    ) -> Result<ConfigFiles, String> {
+        let mut backups = Vec::new();
+        let written = files.iter().try_for_each(|(path, text)| {
+            let path = file::follow_links(path).map_err(|error| path_error(path, &error))?;
+            let old = read(&path)?;
+            if old.as_ref() != Some(text) {
+                let directory = FileAccess::Public.ensure_directory(path.with_file_name(""));
+                directory
+                    .and_then(|()| file::replace(&path, text))
+                    .map_err(|error| path_error(&path, &error))?;
+                backups.push((path, old));
+            }
+            Ok(())
+        });
+        let texts =
+            written.and_then(|()| self.test()).and_then(|texts| accept(&texts).map(|()| texts));
+        for (path, old) in backups.iter().rev().filter(|_| texts.is_err()) {
+            let restored =
+                old.as_ref().map_or_else(|| fs::remove_file(path), |old| file::replace(path, old));
+            restored.map_err(|error| format!("cannot restore {}", path_error(path, &error)))?;
+        }
+        texts
+    }
+}
+
+/// Returns the text of a file; `None` if there is no such file.
+pub fn read(path: &Path) -> Result<Option<String>, String> {
+    match text_file::read(path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(|error| path_error(path, &error)),
+    }
+}
+
+fn path_error(path: &Path, error: &io::Error) -> String {
+    format!("{}: {error}", path.display())
+}

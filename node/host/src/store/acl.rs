@@ -1,0 +1,95 @@
+//! Users who may read a restricted file besides its owner. They are named in the file's POSIX access control list (ACL).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use baton_base::collect::CollectTree as _;
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+
+/// Extended attribute that holds the list, and the version of its format.
+const ATTRIBUTE: &str = "system.posix_acl_access";
+const VERSION: u32 = 2;
+
+/// Longest list that is read. It has room for about 500 users, and ext4 stores no longer one.
+const ACL_BYTES_MAX: usize = 4096;
+
+/// Kinds of entries, in the order that the kernel demands.
+const OWNER: u8 = 0x01;
+const NAMED_USER: u8 = 0x02;
+const GROUP: u8 = 0x04;
+const MASK: u8 = 0x10;
+const OTHERS: u8 = 0x20;
+
+/// Id in the entries that name nobody.
+const NO_ID: u32 = u32::MAX;
+
+/// Lets `user` read a file or use a directory whose own mode is `mode`, in addition to the users who already may.
+pub(super) fn add_reader(path: &Path, mode: u32, user: u32) -> io::Result<()> {
+    let mut users = readers(path);
+    users.insert(user);
+    Ok(lsetxattr(path, ATTRIBUTE, &encode(mode, &users), XattrFlags::empty())?)
+}
+
+/// Gives `to` the list of `from`, if that has one.
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let mut list = [0_u8; ACL_BYTES_MAX];
+    let length = lgetxattr(from, ATTRIBUTE, list.as_mut_slice()).ok();
+    let Some(list) = length.and_then(|length| list.get(..length)) else { return Ok(()) };
+    Ok(lsetxattr(to, ATTRIBUTE, list, XattrFlags::empty())?)
+}
+
+/// Returns the mode that a file shows once it has readers. The bits of the group are then the limit for all of them.
+pub(super) fn mode_with_acl(mode: u32) -> u32 {
+    mode | ((mode & 0o500) >> 3)
+}
+
+/// Returns the readers of a file; none if it has no list.
+pub(super) fn readers(path: &Path) -> BTreeSet<u32> {
+    let mut list = [0_u8; ACL_BYTES_MAX];
+    let length = lgetxattr(path, ATTRIBUTE, list.as_mut_slice()).unwrap_or(0);
+    decode(list.get(..length).unwrap_or_default())
+}
+
+fn decode(list: &[u8]) -> BTreeSet<u32> {
+    let user = |entry: &[u8]| match *entry {
+        [NAMED_USER, 0, _, _, a, b, c, d] => Some(u32::from_le_bytes([a, b, c, d])),
+        _ => None,
+    };
+    list.get(size_of_val(&VERSION)..).unwrap_or_default().chunks(8).filter_map(user).collect_set()
+}
+
+fn encode(mode: u32, users: &BTreeSet<u32>) -> Vec<u8> {
+    let named = users.iter().map(|user| (NAMED_USER, (mode & 0o500) >> 6, *user));
+    let rest =
+        [(GROUP, mode >> 3, NO_ID), (MASK, mode_with_acl(mode) >> 3, NO_ID), (OTHERS, mode, NO_ID)];
+    let mut list = VERSION.to_le_bytes().to_vec();
+    for (kind, bits, id) in std::iter::once((OWNER, mode >> 6, NO_ID)).chain(named).chain(rest) {
+        let [rights, ..] = (bits & 0o7).to_le_bytes();
+        list.extend([kind, 0, rights, 0]);
+        list.extend(id.to_le_bytes());
+    }
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn readers_accumulate_and_others_get_no_access() {
+        for (mode, shown) in [(0o640, 0o640), (0o600, 0o640), (0o750, 0o750)] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            match add_reader(file.path(), mode, 1002) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => return,
+                added => added.unwrap(),
+            }
+            add_reader(file.path(), mode, 1001).unwrap();
+            assert_eq!(readers(file.path()), BTreeSet::from([1001, 1002]));
+            assert_eq!(file.path().metadata().unwrap().mode() & 0o777, shown);
+            assert_eq!(mode_with_acl(mode), shown);
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Copying of one file into a new release, and its cutting into chunks.
+//!
+//! Threads cut the segments of a large file at the same time, each as if a chunk began with it. A boundary depends only on the bytes
+//! since the last one. So the true chunks soon reach a boundary that the next segment has found too, and are the same from there on.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunker::ChunkParams;
+use baton_release::manifest::{EntryKind, ManifestEntry};
+
+use super::disk;
+use crate::dir_handle::DirHandle;
+use baton_files::error::IoContext;
+use baton_files::error::{SourceError, StoreError};
+use baton_files::parallel;
+use baton_files::stamp::FileStamp;
+
+/// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
+const SEGMENT_CHUNKS: u64 = if cfg!(test) { 6 } else { 256 };
+
+/// Size of one read, in chunks of the largest size.
+const READ_CHUNKS: usize = 4;
+
+/// Chunks with their offsets, in order.
+type OffsetChunks = Vec<(u64, ChunkRef)>;
+
+/// Takes chunks that follow each other, as soon as the copy has them. The first few of a segment may be none of the whole file.
+pub(super) type OfferFn<'a> = &'a (dyn Fn(&[(u64, ChunkRef)]) + Sync);
+
+/// Chunks that are offered together.
+const OFFER_BATCH_CHUNKS: usize = 64;
+
+/// File that is being copied. Only bytes that are in the copy are hashed.
+struct FileCopy<'a> {
+    /// Original with its path; `None` if the copy shares its blocks, and is complete already.
+    original: Option<(&'a File, &'a Path)>,
+    copy: &'a File,
+    path: &'a Path,
+    size: u64,
+    params: ChunkParams,
+}
+
+/// Copies a file of one small chunk, as most files of a release are, and gives it its mode. Returns its entry with that chunk, or
+/// `None` for anything that needs [`copy_and_chunk`].
+pub(super) fn copy_small(
+    (originals, source): (&DirHandle, &Path),
+    (copies, tree): (&DirHandle, &Path),
+    ManifestEntry { path, kind }: &ManifestEntry,
+    listed: FileStamp,
+    params: ChunkParams,
+) -> Result<Option<ManifestEntry>, StoreError> {
+    let EntryKind::File { mode, size, .. } = *kind else { return Ok(None) };
+    if !(1..params.min().min(disk::WRITEBACK_BYTES_MIN) as u64).contains(&size) {
+        return Ok(None);
+    }
+    let from = &source.join(path);
+    let original = originals.open_file(path).at("read", from)?;
+    let bytes = read(&original, from, 0, size as usize)?;
+    let is_as_listed =
+        FileStamp::from_metadata(&original.metadata().at("look at", from)?) == listed;
+    if !is_as_listed || !disk::can_write_whole(mode, &bytes) {
+        return Ok(None);
+    }
+    if let Err(error) = disk::write_whole(copies, path, mode, &bytes) {
+        return Err(error).at("write", &tree.join(path));
+    }
+    let kind = EntryKind::File { mode, size, chunks: vec![ChunkRef::from_bytes(&bytes)] };
+    Ok(Some(ManifestEntry { path: path.clone(), kind }))
+}
+
+/// Copies a file of `size` bytes, and returns its chunks. Tells `progress` the bytes that are done, piece by piece.
+pub(super) fn copy_and_chunk(
+    from: &Path,
+    to: &Path,
+    size: u64,
+    params: ChunkParams,
+    progress: &(dyn Fn(u64) + Sync),
+    offer: OfferFn<'_>,
+) -> Result<Vec<ChunkRef>, StoreError> {
+    let (original, copy) = (File::open(from).at("read", from)?, disk::open_to_fill(to)?);
+    let state = || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
+    let before = state()?;
+    let check_unchanged = || match before.0 == size && state()? == before {
+        true => Ok(()),
+        false => Err(StoreError::source(from, SourceError::Changed)),
+    };
+    let is_shared = size > 0 && disk::reflink(&original, &copy, to);
+    disk::set_len(&copy, to, size)?;
+    let original = (!is_shared).then_some((&original, from));
+    let file = FileCopy { original, copy: &copy, path: to, size, params };
+    let step = params.max() as u64 * SEGMENT_CHUNKS;
+    let segment = |at: usize| at as u64 * step..size.min((at as u64 + 1) * step);
+    let count = usize::try_from(size.div_ceil(step)).unwrap_or(usize::MAX);
+    let segments =
+        parallel::map_indices(count, |at| file.chunk_segment(segment(at), progress, offer))?;
+    check_unchanged()?;
+    file.join(segments)
+}
+
+impl FileCopy<'_> {
+    /// Copies a segment. Returns its chunks, without those whose end may lie in the next segment.
+    fn chunk_segment(
+        &self,
+        segment: Range<u64>,
+        progress: &dyn Fn(u64),
+        offer: OfferFn<'_>,
+    ) -> Result<OffsetChunks, StoreError> {
+        let (mut cuts, mut offered, mut start) = (OffsetChunks::new(), 0, segment.start);
+        let read_size = self.params.max() * READ_CHUNKS;
+        let capacity = (segment.end - start).min((read_size + self.params.max()) as u64);
+        // The window begins with the bytes that are read and not cut yet.
+        let (mut window, mut uncut) = (vec![0; capacity as usize], 0);
+        for offset in segment.clone().step_by(read_size) {
+            let len = (segment.end - offset).min(read_size as u64);
+            let (filled, _) = window.split_at_mut(uncut + len as usize);
+            self.copy_range(offset, filled.split_at_mut(uncut).1)?;
+            let is_last = offset + len == self.size;
+            let mut rest = &*filled;
+            while rest.len() >= self.params.max() || (is_last && !rest.is_empty()) {
+                let (chunk, after) = rest.split_at(self.params.next_len(rest));
+                cuts.push((start, self.hash(start, chunk)));
+                (start, rest) = (start + chunk.len() as u64, after);
+            }
+            uncut = rest.len();
+            filled.copy_within(filled.len() - uncut.., 0);
+            if cuts.len() - offered >= OFFER_BATCH_CHUNKS || offset + len == segment.end {
+                offer(cuts.split_at(std::mem::replace(&mut offered, cuts.len())).1);
+            }
+            progress(len);
+        }
+        Ok(cuts)
+    }
+
+    /// Copies a range, whose content `bytes` then has.
+    fn copy_range(&self, offset: u64, bytes: &mut [u8]) -> Result<(), StoreError> {
+        let (file, path) = self.original.unwrap_or((self.copy, self.path));
+        match file.read_exact_at(bytes, offset) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                Err(StoreError::source(path, SourceError::Changed))
+            }
+            read => read.at("read", path),
+        }?;
+        if self.original.is_some() {
+            disk::write_at(self.copy, self.path, offset, bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the reference to a chunk. A chunk of zeros becomes a hole.
+    fn hash(&self, offset: u64, chunk: &[u8]) -> ChunkRef {
+        if disk::is_zero(chunk) {
+            disk::punch_hole(self.copy, offset, chunk.len());
+        }
+        ChunkRef::from_bytes(chunk)
+    }
+
+    /// Returns the chunks that one pass over the whole file would find. Cuts those that no segment has.
+    fn join(&self, segments: Vec<OffsetChunks>) -> Result<Vec<ChunkRef>, StoreError> {
+        let mut known = segments.into_iter().flatten().peekable();
+        let (mut chunks, mut start) = (Vec::new(), 0);
+        while start < self.size {
+            while known.next_if(|(offset, _)| *offset < start).is_some() {}
+            let chunk = match known.next_if(|(offset, _)| *offset == start) {
+                Some((_, chunk)) => chunk,
+                None => self.chunk_at(start)?,
+            };
+            chunks.push(chunk);
+            start += u64::from(chunk.len);
+        }
+        Ok(chunks)
+    }
+
+    fn chunk_at(&self, start: u64) -> Result<ChunkRef, StoreError> {
+        let len = (self.size - start).min(self.params.max() as u64);
+        let mut bytes = read(self.copy, self.path, start, len as usize)?;
+        bytes.truncate(self.params.next_len(&bytes));
+        Ok(self.hash(start, &bytes))
+    }
+}
+
+fn read(file: &File, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, StoreError> {
+    let bytes = disk::read_at(file, path, offset, len)?;
+    bytes.ok_or_else(|| StoreError::source(path, SourceError::Changed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{noise, temp};
+    use super::*;
+
+    #[test]
+    fn parallel_chunking_matches_a_single_pass() {
+        // Zeros have no boundaries of their own, so the segments in them find none of the true chunks.
+        let bytes = [noise(2_500_000, 1), vec![0; 2_500_000], noise(2_340_032, 2)].concat();
+        let dir = temp();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        for len in [0, 1, 1 << 20, (1 << 20) + 1, 3 << 19, (3 << 19) + 1, 4_000_000, bytes.len()] {
+            std::fs::write(&from, &bytes[..len]).unwrap();
+            let chunks =
+                copy_and_chunk(&from, &to, len as u64, ChunkParams::SMALL, &|_| {}, &|_| {})
+                    .unwrap();
+            let expected: Vec<_> =
+                ChunkParams::SMALL.cut(&bytes[..len]).map(ChunkRef::from_bytes).collect();
+            assert!(
+                chunks == expected && std::fs::read(&to).unwrap() == bytes[..len],
+                "{len} bytes"
+            );
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Times of a release's files. A browser asks whether a file has changed since the time of its copy, so no time may go back
+//! from one release to the next, not even in a rollback.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use baton_base::id::ReleaseId;
+use baton_release::manifest::EntryKind;
+
+use super::Store;
+use baton_files::error::StoreError;
+use baton_files::error::{IoContext, path_in_tree};
+use baton_files::parallel;
+
+impl Store {
+    /// Makes each file of `next` that differs from the one of `served` newer than that, and no other file older.
+    ///
+    /// # Errors
+    /// A release is not staged, or a time cannot be set.
+    pub fn advance_mtimes(&self, served: ReleaseId, next: ReleaseId) -> Result<(), StoreError> {
+        let (old, new) = (self.manifest(served)?, self.manifest(next)?);
+        let (old_tree, new_tree, now) = (self.tree(served)?, self.tree(next)?, SystemTime::now());
+        let files =
+            new.entries().iter().filter(|entry| matches!(entry.kind, EntryKind::File { .. }));
+        let dated = parallel::map_items(&Vec::from_iter(files), |entry| {
+            let earlier = old.get(entry.path.as_str());
+            let is_same = earlier.is_some_and(|it| it.kind.chunks() == entry.kind.chunks());
+            let since = earlier
+                .and_then(|old_entry| modified(&path_in_tree(&old_tree, &old_entry.path)).ok());
+            let minimum = match since {
+                Some(since) if is_same => since,
+                // HTTP counts whole seconds.
+                Some(since) => {
+                    since.checked_add(Duration::from_secs(1)).map_or(now, |it| it.max(now))
+                }
+                None => now,
+            };
+            let path = path_in_tree(&new_tree, &entry.path);
+            raise_mtime(&path, minimum).at("set the time of", &path)
+        });
+        dated.map(drop)
+    }
+}
+
+fn modified(path: &Path) -> io::Result<SystemTime> {
+    path.symlink_metadata()?.modified()
+}
+
+fn raise_mtime(path: &Path, minimum: SystemTime) -> io::Result<()> {
+    if modified(path)? < minimum { File::open(path)?.set_modified(minimum) } else { Ok(()) }
+}

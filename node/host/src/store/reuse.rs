@@ -1,0 +1,281 @@
+//! Search for parts of a new tree that are already on the disk, from an interrupted attempt or in other
+//! releases.
+//!
+//! There is no record of what was written. After a power cut it could only be trusted with a sync per chunk.
+//! The files themselves are hashed instead, at gigabytes per second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::ServiceName;
+use baton_mesh::swarm::Bitmap;
+use baton_release::dedup::{self, ChunkLocation};
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
+
+use super::layout::{MANIFEST, TREE};
+use super::partial::PartialTree;
+use super::portion_sender::LARGE_FILE_BYTES;
+use super::tree::Tree;
+use super::verify::valid_offsets;
+use super::{Store, disk, read_manifest};
+use crate::dir_handle::DirHandle;
+use baton_files::error::StoreError;
+use baton_files::error::{IoContext, path_in_tree};
+use baton_files::parallel;
+
+/// Size from which a manifest is not read for the chunks of its release if fewer bytes than that are missing.
+const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
+
+/// Content of a file before any chunk is copied into it.
+#[derive(Default)]
+struct ExistingContent {
+    /// Offsets of the chunks that are right.
+    valid_offsets: Vec<u64>,
+    /// Whether an interrupted attempt or portions have left these chunks. Otherwise they are shared with the previous release.
+    is_resumed: bool,
+    /// Whether the file is that of the previous release.
+    is_linked: bool,
+    /// Bytes that the file will still take on the disk.
+    needed_bytes: u64,
+}
+
+impl Store {
+    pub(super) fn fill_from_local_data(
+        &self,
+        tree: Tree,
+        service: &ServiceName,
+    ) -> Result<PartialTree, StoreError> {
+        let is_resumed = tree.dir.exists();
+        make_dirs(&tree.dir, tree.manifest.entries())?;
+        // The repair of a release starts from the release itself.
+        let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
+        let previous = previous.as_ref().and_then(|previous_tree| {
+            Some((&*previous_tree.manifest, DirHandle::open(&previous_tree.dir).ok()?))
+        });
+        let (entries, open) =
+            (tree.manifest.entries(), DirHandle::open(&tree.dir).at("open", &tree.dir)?);
+        let existing = parallel::map_items(entries, |entry| {
+            let leftover = if is_resumed { resume_file(&tree, entry)? } else { None };
+            let existing = leftover.map_or_else(
+                || start_file(self, (&open, &tree.dir), entry, previous.as_ref()),
+                Ok,
+            )?;
+            self.with_portions(existing, (&tree, service), entry)
+        })?;
+        self.check_space(existing.iter().map(|file| file.needed_bytes).sum())?;
+        let mut good = BTreeSet::new();
+        for (entry, file) in existing.iter().enumerate() {
+            good.extend(file.valid_offsets.iter().map(|&offset| ChunkLocation { entry, offset }));
+        }
+        let mut present = Bitmap::empty(tree.chunk_count());
+        let mut resumed_bytes = 0;
+        for (index, location) in self.copy_within(&tree, &good)? {
+            present.insert(index);
+            if existing.get(location.entry).is_some_and(|file| file.is_resumed) {
+                resumed_bytes += u64::from(tree.chunk(index)?.0.len);
+            }
+        }
+        self.copy_from_others(&tree, service, &mut present)?;
+        let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
+        let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
+        let linked = existing.iter().map(|file| file.is_linked).collect();
+        Ok(PartialTree { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
+    }
+
+    /// Puts a file of portions in the place of one that has fewer chunks.
+    fn with_portions(
+        &self,
+        existing: ExistingContent,
+        (tree, service): (&Tree, &ServiceName),
+        entry: &ManifestEntry,
+    ) -> Result<ExistingContent, StoreError> {
+        let EntryKind::File { size: size @ LARGE_FILE_BYTES.., chunks, .. } = &entry.kind else {
+            return Ok(existing);
+        };
+        let path = path_in_tree(&tree.dir, &entry.path);
+        let Some(good) =
+            self.take_portions(service, chunks, existing.valid_offsets.len(), &path)?
+        else {
+            return Ok(existing);
+        };
+        // An earlier attempt may have opened the file that was here.
+        self.files.close(tree.release);
+        let needed = size.saturating_sub(path.metadata().at("look at", &path)?.blocks() * 512);
+        Ok(ExistingContent {
+            valid_offsets: good,
+            is_resumed: true,
+            needed_bytes: needed,
+            ..ExistingContent::default()
+        })
+    }
+
+    /// Copies each chunk that has a `good` place to its other places. Returns these chunks, each with that place.
+    fn copy_within(
+        &self,
+        tree: &Tree,
+        good: &BTreeSet<ChunkLocation>,
+    ) -> Result<Vec<(u32, ChunkLocation)>, StoreError> {
+        let copied = parallel::map_indices(tree.chunk_count() as usize, |index| {
+            let (chunk, locations) = tree.chunk(index as u32)?;
+            let Some(&source) = locations.iter().find(|it| good.contains(it)) else {
+                return Ok(None);
+            };
+            for &location in locations.iter().filter(|it| !good.contains(it)) {
+                let changed = || StoreError::Corrupted {
+                    path: tree.path(source.entry),
+                    offset: source.offset,
+                };
+                let bytes = tree.read(&self.files, source, chunk)?.ok_or_else(changed)?;
+                tree.write(&self.files, location, &bytes)?;
+            }
+            Ok::<_, StoreError>(Some((index as u32, source)))
+        })?;
+        Ok(copied.into_iter().flatten().collect())
+    }
+
+    /// Copies the missing chunks that other staged releases have. What is unreadable or damaged there comes from the mesh.
+    fn copy_from_others(
+        &self,
+        tree: &Tree,
+        service: &ServiceName,
+        present: &mut Bitmap,
+    ) -> Result<(), StoreError> {
+        let mut others = self.list();
+        if others.is_empty() {
+            return Ok(());
+        }
+        let chunks = (0..).zip(tree.manifest.unique_chunks());
+        let missing = Vec::from_iter(chunks.filter(|(index, _)| !present.contains(*index)));
+        let indexes = missing.iter().map(|(index, it)| (it.hash, *index)).collect_map();
+        let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
+        // A repair may have no other source.
+        let is_repair = self.is_staged(tree.release);
+        others.sort_by_key(|other| other.service == *service);
+        for other in others.iter().rev() {
+            if present.is_full() {
+                break;
+            }
+            let Ok(dir) = self.release_dir(other.id) else { continue };
+            let length = dir.join(MANIFEST).metadata().map_or(0, |it| it.len());
+            let loaded = self.state().cached_tree(other.id);
+            // The manifest stays out of the memory, where it would take the place of one that a service needs.
+            let other = match loaded {
+                Some(tree) => tree,
+                None if length > missing_bytes.max(LARGE_MANIFEST_BYTES) && !is_repair => continue,
+                None => {
+                    let Ok(manifest) = read_manifest(&dir, other.id) else { continue };
+                    Arc::new(Tree::new(other.id, dir.join(TREE), Arc::new(manifest)))
+                }
+            };
+            let mut shared = dedup::shared_chunks(&indexes, &other.manifest);
+            shared.retain(|(index, _)| !present.contains(*index));
+            let copied = parallel::map_items(&shared, |&(index, source)| {
+                let (chunk, locations) = tree.chunk(index)?;
+                let Ok(Some(bytes)) = other.read(&self.files, source, chunk) else {
+                    return Ok(None);
+                };
+                locations
+                    .iter()
+                    .try_for_each(|location| tree.write(&self.files, *location, &bytes))?;
+                Ok::<_, StoreError>(Some(index))
+            })?;
+            copied.into_iter().flatten().for_each(|index| _ = present.insert(index));
+        }
+        Ok(())
+    }
+
+    /// Refuses a release for which there is no room, before hours are spent on fetching it.
+    fn check_space(&self, needed: u64) -> Result<(), StoreError> {
+        if needed > self.free_bytes()? {
+            self.discard_portions(None);
+        }
+        let available = self.free_bytes()?;
+        if needed <= available {
+            return Ok(());
+        }
+        Err(StoreError::NoSpace { path: self.layout.root.clone(), needed, available })
+    }
+
+    /// Returns the bytes that are free on the disk for this user.
+    ///
+    /// # Errors
+    /// The system call failed.
+    pub fn free_bytes(&self) -> Result<u64, StoreError> {
+        let root = &self.layout.root;
+        let disk = rustix::fs::statvfs(root).at("ask for the free space of", root)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+}
+
+/// Creates the directories of a tree. A directory comes before its content.
+pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
+    disk::ensure_private_dir(tree)?;
+    let open = DirHandle::open(&tree.join(".")).at("open", tree)?;
+    let mut levels = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. })) {
+        levels.entry(entry.path.components().count()).or_default().push(&entry.path);
+    }
+    levels.values().try_for_each(|level| {
+        parallel::map_items(level, |path| disk::ensure_dir_in((&open, tree), path)).map(drop)
+    })
+}
+
+/// Finds the chunks that an interrupted attempt has left in a file. Returns `None` if the file must be begun.
+fn resume_file(tree: &Tree, entry: &ManifestEntry) -> Result<Option<ExistingContent>, StoreError> {
+    let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(None) };
+    let path = path_in_tree(&tree.dir, &entry.path);
+    let Ok(leftover) = path.symlink_metadata() else { return Ok(None) };
+    if leftover.nlink() > 1 {
+        // The file belongs to another release as well, and must never be written to.
+        disk::remove_file(&path)?;
+        return Ok(None);
+    }
+    let file = disk::open_to_fill(&path)?;
+    disk::set_len(&file, &path, *size)?;
+    let needed = size.saturating_sub(leftover.blocks() * 512);
+    let good = valid_offsets(&file, &path, chunks)?;
+    Ok(Some(ExistingContent {
+        valid_offsets: good,
+        is_resumed: true,
+        needed_bytes: needed,
+        ..ExistingContent::default()
+    }))
+}
+
+/// Begins a file with what it can share with the file of the same path in the previous release. Any other file is created with
+/// its first chunk.
+///
+/// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
+fn start_file(
+    store: &Store,
+    (tree, dir): (&DirHandle, &Path),
+    entry: &ManifestEntry,
+    previous: Option<&(&Manifest, DirHandle)>,
+) -> Result<ExistingContent, StoreError> {
+    let EntryKind::File { size, chunks, .. } = &entry.kind else {
+        return Ok(ExistingContent::default());
+    };
+    let empty = ExistingContent { needed_bytes: *size, ..ExistingContent::default() };
+    let old = previous.and_then(|(manifest, old)| Some((old, manifest.get(entry.path.as_str())?)));
+    let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
+        return Ok(empty);
+    };
+    if old == entry && store.link_if_intact(previous, (tree, dir), entry)? {
+        let good = dedup::offsets(chunks).map(|(offset, _)| offset).collect();
+        return Ok(ExistingContent {
+            valid_offsets: good,
+            is_linked: true,
+            ..ExistingContent::default()
+        });
+    }
+    let path = path_in_tree(dir, &entry.path);
+    let file = disk::open_to_fill(&path)?;
+    if !previous.open_file(&entry.path).is_ok_and(|old| disk::reflink(&old, &file, &path)) {
+        return Ok(empty);
+    }
+    disk::set_len(&file, &path, *size)?;
+    Ok(ExistingContent { valid_offsets: valid_offsets(&file, &path, chunks)?, ..empty })
+}

@@ -1,0 +1,91 @@
+//! Files in the directory of a running service that belong to the server and not to a release, as far as one can tell.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirEntry};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::SystemTime;
+
+use baton_base::collect::CollectTree as _;
+use ignore::WalkBuilder;
+
+/// Depth down to which links to shared files are looked for. Capistrano's deepest usual one is `tmp/cache/assets`.
+const LINK_DEPTH_MAX: usize = 3;
+
+/// Returns the paths to propose for `persist`: those that git ignores, that the service has written since it `started`, that only its
+/// user owns, or that are links out of the directory.
+pub(super) fn propose(directory: &str, process: u32, started: SystemTime) -> Vec<String> {
+    let user = fs::metadata(format!("/proc/{process}")).map(|process| process.uid()).ok();
+    let owner = fs::metadata(directory).map(|owner| owner.uid()).ok();
+    let user = user.filter(|user| *user != 0 && owner.is_some_and(|owner| owner != *user));
+    let (ignored, archives) = (ignored_by_git(directory), web_archives(Path::new(directory)));
+    let belongs_to_server = |entry: &DirEntry, name: &str| {
+        let is_owned_by_service = entry.metadata().is_ok_and(|entry| Some(entry.uid()) == user);
+        let is_kept = name == ".git" || name.starts_with(".env") || ignored.contains(name);
+        is_kept || is_owned_by_service || has_changed_since(&entry.path(), started)
+    };
+    // Tomcat empties the directory of a WAR at each update, and then cannot delete a mount point.
+    let is_released = |name: &str| {
+        let application = name.strip_suffix(".war").unwrap_or(name);
+        ["__pycache__", "baton.toml"].contains(&name) || archives.iter().any(|it| it == application)
+    };
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let named = entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry)));
+    let kept = named.filter(|(name, entry)| !is_released(name) && belongs_to_server(entry, name));
+    let mut kept: Vec<_> = kept.map(|(name, _)| name).collect();
+    let mut links = links_out_of(Path::new(directory));
+    links.retain(|link| !kept.iter().any(|it| Path::new(link).starts_with(it)));
+    kept.extend(links);
+    kept.sort();
+    kept
+}
+
+/// Returns the names of the WAR files in a directory, without their ending. Each is also the name of its unpacked copy.
+pub(super) fn web_archives(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let name = |entry: DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".war")?.to_owned());
+    entries.filter_map(name).collect_set().into_iter().collect()
+}
+
+/// Returns the links that lead out of a directory, such as those to Capistrano's `shared`. No release can hold them.
+fn links_out_of(directory: &Path) -> Vec<String> {
+    let Ok(top) = directory.canonicalize() else { return Vec::new() };
+    let walk =
+        WalkBuilder::new(&top).standard_filters(false).max_depth(Some(LINK_DEPTH_MAX)).build();
+    let links = walk.flatten().filter(ignore::DirEntry::path_is_symlink);
+    let leaving =
+        links.filter(|link| link.path().canonicalize().is_ok_and(|it| !it.starts_with(&top)));
+    leaving
+        .filter_map(|link| Some(link.path().strip_prefix(&top).ok()?.to_str()?.to_owned()))
+        .collect()
+}
+
+/// Returns the names in a directory that its git repository ignores; none if it has no repository.
+fn ignored_by_git(directory: &str) -> BTreeSet<String> {
+    // The repository may belong to another user than root.
+    let mut git = Command::new("git");
+    git.args(["-c", "safe.directory=*", "-C", directory, "ls-files", "--others", "--ignored"]);
+    git.args(["--exclude-standard", "--directory", "-z"])
+        .stdin(Stdio::null())
+        .stderr(Stdio::null());
+    let found = git.output().map(|output| output.stdout).unwrap_or_default();
+    let found = String::from_utf8_lossy(&found).into_owned();
+    let names = found.split('\0').map(|path| path.trim_end_matches('/'));
+    names.filter(|name| !name.is_empty() && !name.contains('/')).map(str::to_owned).collect_set()
+}
+
+fn has_changed_since(path: &Path, time: SystemTime) -> bool {
+    let mut pending: Vec<PathBuf> = vec![path.to_owned()];
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = path.symlink_metadata() else { continue };
+        if metadata.modified().is_ok_and(|modified| modified > time) {
+            return true;
+        }
+        if metadata.is_dir() && path.file_name().is_none_or(|name| name != "__pycache__") {
+            let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+            pending.extend(entries.map(|entry| entry.path()));
+        }
+    }
+    false
+}

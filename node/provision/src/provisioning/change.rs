@@ -1,0 +1,371 @@
+//! Single change of a server, in words and in deed.
+
+use std::fs::{self, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::snippets::SnippetsChange;
+use baton_api::systemctl::systemctl;
+use baton_balancer::haproxy_config::files::diff;
+use baton_base::id::GroupName;
+use baton_base::text::shorten;
+use baton_files::access::{FileAccess, temporary_file};
+use baton_files::file::{AtomicWriter, replace};
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::nginx::custom_directives::CustomDirectives;
+use baton_host::nginx::site_rules::SiteIncludes;
+use baton_host::processes;
+use baton_host::site::{self, SiteEdition, SiteKind};
+use baton_spec::site::SiteRules;
+
+/// Bytes of a program's errors that a message quotes.
+const QUOTED_BYTES_MAX: usize = 1000;
+
+/// Link to the site with which Debian's package of nginx takes port 80.
+pub(super) const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
+
+/// Owner and mode of a file, by names, because numbers differ between servers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileOwnership {
+    pub(super) user: String,
+    pub(super) group: String,
+    pub(super) mode: u32,
+}
+
+/// File that a server lacks.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct NewFile {
+    pub(super) path: PathBuf,
+    pub(super) text: String,
+    pub(super) rights: FileOwnership,
+    /// Whether the text must not be shown.
+    pub(super) is_secret: bool,
+}
+
+pub(super) enum PlanStep {
+    /// Removal of the site that comes with the package.
+    DropDefaultSite,
+    Run(Vec<String>),
+    /// Start of a unit, now and at each boot.
+    Start(&'static str),
+    /// Own lines of a person, with the words for the difference.
+    Snippets(SnippetsChange, String),
+    /// Table `[site]`, with the words for the difference.
+    Settings(super::site_settings::SiteSettingsChange, String),
+    ReloadNginx,
+    Directory(PathBuf, FileOwnership),
+    File(NewFile),
+    /// File of baton's own, with the words for its effect.
+    Replace {
+        path: PathBuf,
+        text: String,
+        access: FileAccess,
+        description: String,
+    },
+    /// File for nginx, which tests it before it is kept.
+    Site {
+        path: PathBuf,
+        text: String,
+        /// Group of the site, and its kind.
+        site: (GroupName, SiteKind),
+    },
+    /// New text of `node.toml`, with its table of the group.
+    Configure {
+        text: String,
+        table: String,
+    },
+}
+
+impl PlanStep {
+    pub(super) fn run(args: &[&str]) -> Self {
+        Self::Run(args.iter().map(|it| (*it).to_owned()).collect())
+    }
+
+    /// Whether nginx must read its files after this change.
+    pub(super) fn is_for_nginx(&self) -> bool {
+        matches!(
+            self,
+            Self::DropDefaultSite
+                | Self::Snippets(..)
+                | Self::Settings(..)
+                | Self::Site { .. }
+                | Self::ReloadNginx
+        )
+    }
+
+    /// Returns the rank in a plan. No site opens before a person's lines close their paths, and the daemon never has a group that cannot run.
+    pub(super) fn phase(&self) -> u8 {
+        match self {
+            Self::DropDefaultSite | Self::Run(_) | Self::Directory(..) | Self::File(_) => 0,
+            Self::Snippets(..) | Self::Settings(..) => 1,
+            Self::Start(_) | Self::Site { .. } | Self::ReloadNginx => 2,
+            Self::Replace { .. } | Self::Configure { .. } => 3,
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Start(unit) => format!("run systemctl enable --now {unit}"),
+            Self::Snippets(_, description) | Self::Settings(_, description) => description.clone(),
+            Self::ReloadNginx => "let nginx read its files".to_owned(),
+            Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
+            Self::Run(args) => format!("run {}", args.join(" ")),
+            Self::Directory(path, rights) => {
+                format!("make the directory {} ({})", path.display(), rights.describe())
+            }
+            Self::File(NewFile { path, text, rights, is_secret: true }) => {
+                format!(
+                    "copy {} ({}; {} bytes, which may be secret)",
+                    path.display(),
+                    rights.describe(),
+                    text.len()
+                )
+            }
+            Self::File(NewFile { path, text, rights, .. }) => {
+                format!("write {} ({}):{}", path.display(), rights.describe(), indented(text))
+            }
+            Self::Replace { description: words, .. } => words.clone(),
+            Self::Site { path, text, .. } => match fs::read_to_string(path) {
+                Ok(before) if before != *text => {
+                    format!(
+                        "update {}, and reload nginx:{}",
+                        path.display(),
+                        indented(&diff(&before, text))
+                    )
+                }
+                _ => format!(
+                    "write {}, and start or reload nginx:{}",
+                    path.display(),
+                    indented(text)
+                ),
+            },
+            Self::Configure { table, .. } => {
+                format!("add to {DEFAULT_CONFIG}, so that it has:{}", indented(table))
+            }
+        }
+    }
+
+    pub(super) fn apply(&self) -> Result<(), String> {
+        match self {
+            Self::Start(unit) => systemctl(&["enable", "--now", unit]),
+            Self::Snippets(change, _) => change.apply(),
+            Self::Settings(change, _) => change.apply(),
+            Self::ReloadNginx => reload_nginx(),
+            Self::DropDefaultSite if !Path::new(DEFAULT_SITE).is_symlink() => Ok(()),
+            Self::DropDefaultSite => {
+                fs::remove_file(DEFAULT_SITE).map_err(path_error(Path::new(DEFAULT_SITE)))
+            }
+            Self::Run(args) => run_command(args).map(drop),
+            Self::Directory(path, rights) => make_directory(path, rights).map_err(path_error(path)),
+            Self::File(file) => file.write().map_err(path_error(&file.path)),
+            Self::Replace { path, text, access, .. } => FileAccess::Public
+                .ensure_directory(path.with_file_name(""))
+                .and_then(|()| AtomicWriter::durable(*access).write(path, text.as_bytes()))
+                .map_err(path_error(path)),
+            Self::Site { path, text, site: (group, kind) } => {
+                // Once a site names them, the daemon has put the rules of the release there.
+                let is_kept = SiteEdition::detect(group) == SiteEdition::Second;
+                let (custom, rules) = (
+                    &CustomDirectives::read(&site::snippets_directory(group)),
+                    &SiteRules::default(),
+                );
+                for (path, text) in (SiteIncludes {
+                    group,
+                    kind: *kind,
+                    rules,
+                    former: None,
+                    proxies: None,
+                    custom,
+                    is_in_maintenance: false,
+                })
+                .files()
+                {
+                    if !is_kept || !path.exists() {
+                        let directory =
+                            FileAccess::Public.ensure_directory(path.with_file_name(""));
+                        directory
+                            .and_then(|()| replace(&path, &text))
+                            .map_err(path_error(&path))?;
+                    }
+                }
+                let before = fs::read_to_string(path).ok();
+                replace(path, text).map_err(path_error(path))?;
+                load_site(path).or_else(|reason| {
+                    before
+                        .map_or_else(|| fs::remove_file(path), |it| replace(path, &it))
+                        .map_err(path_error(path))?;
+                    Err(format!("nginx does not take the site, so it is not kept: {reason}"))
+                })
+            }
+            Self::Configure { text, .. } => {
+                let file = Path::new(DEFAULT_CONFIG);
+                FileAccess::Public
+                    .ensure_directory(file.parent().unwrap_or(file))
+                    .and_then(|()| replace(file, text))
+                    .map_err(path_error(file))
+            }
+        }
+    }
+}
+
+/// Returns the lines of a file as they follow the words of a change.
+pub(super) fn indented(text: &str) -> String {
+    text.trim().lines().map(|it| format!("\n    {it}")).collect()
+}
+
+impl FileOwnership {
+    pub(super) fn public() -> Self {
+        Self { user: "root".to_owned(), group: "root".to_owned(), mode: 0o644 }
+    }
+
+    pub(super) fn from_metadata(metadata: &fs::Metadata) -> Self {
+        let name = |list: &str, id: u32| {
+            getent(list, &id.to_string())
+                .and_then(|fields| fields.into_iter().next())
+                .unwrap_or_else(|| "root".to_owned())
+        };
+        Self {
+            user: name("passwd", metadata.uid()),
+            group: name("group", metadata.gid()),
+            mode: metadata.mode() & 0o7777,
+        }
+    }
+
+    /// Returns the rights that keep out by themselves whom a parent directory with these rights keeps out.
+    pub(super) fn restricted_by(self, parent: &Self) -> Self {
+        if parent.mode & 0o001 != 0 || self.mode & 0o077 == 0 {
+            return self;
+        }
+        let group_bits =
+            if self.group == parent.group { self.mode & 0o070 } else { (self.mode & 0o007) << 3 };
+        let group_bits = if parent.mode & 0o010 == 0 { 0 } else { group_bits };
+        // The owner of a directory can replace what it holds.
+        let user = if self.user == "root" { parent.user.clone() } else { self.user };
+        Self { user, group: parent.group.clone(), mode: self.mode & 0o7700 | group_bits }
+    }
+
+    fn describe(&self) -> String {
+        format!("{}:{}, mode {:o}", self.user, self.group, self.mode)
+    }
+
+    fn ids(&self) -> io::Result<(Option<u32>, Option<u32>)> {
+        let id = |list: &str, name: &str| {
+            let id = getent(list, name).and_then(|it| it.get(2)?.parse().ok());
+            id.map(Some).ok_or_else(|| io::Error::other(format!("{name} is not in /etc/{list}")))
+        };
+        Ok((id("passwd", &self.user)?, id("group", &self.group)?))
+    }
+}
+
+impl NewFile {
+    /// Makes the file appear whole. Fails if one has appeared meanwhile.
+    fn write(&self) -> io::Result<()> {
+        self.put(false)
+    }
+
+    pub(super) fn replace(&self) -> io::Result<()> {
+        self.put(true)
+    }
+
+    fn put(&self, replaces: bool) -> io::Result<()> {
+        let (parent, (user, group)) =
+            (self.path.parent().unwrap_or(&self.path), self.rights.ids()?);
+        FileAccess::Public.ensure_directory(parent)?;
+        let mut file = temporary_file(parent, ".baton")?;
+        file.write_all(self.text.as_bytes())?;
+        fchown(file.as_file(), user, group)?;
+        file.as_file().set_permissions(Permissions::from_mode(self.rights.mode & 0o777))?;
+        file.as_file().sync_all()?;
+        let kept =
+            if replaces { file.persist(&self.path) } else { file.persist_noclobber(&self.path) };
+        kept.map(drop).map_err(|it| it.error)
+    }
+}
+
+/// Makes a directory appear with its rights, so that a later plan can leave each one that exists.
+fn make_directory(path: &Path, rights: &FileOwnership) -> io::Result<()> {
+    let (parent, (user, group)) = (path.parent().unwrap_or(path), rights.ids()?);
+    FileAccess::Public.ensure_directory(parent)?;
+    let new = baton_files::access::temporary_directory(parent, ".baton")?;
+    chown(&new, user, group)?;
+    fs::set_permissions(&new, Permissions::from_mode(rights.mode & 0o3777))?;
+    fs::rename(&new, path)
+}
+
+/// Returns once a running nginx has new workers. A reload only sends a signal, and succeeds although nginx keeps its old files.
+pub(super) fn reload_nginx() -> Result<(), String> {
+    run_command(&["nginx", "-t", "-q"])?;
+    let (before, started) = (nginx_processes(), Instant::now());
+    systemctl(&["try-reload-or-restart", "nginx"])?;
+    while !before.is_empty() && nginx_processes().iter().all(|process| before.contains(process)) {
+        if started.elapsed() > super::SETTLE_TIMEOUT {
+            return Err(
+                "nginx goes on with its old files. For the cause: tail /var/log/nginx/error.log"
+                    .to_owned(),
+            );
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+/// Returns the processes of the system's nginx, without those in containers.
+pub(super) fn nginx_processes() -> Vec<u32> {
+    let is_nginx = |process: &u32| {
+        processes::control_group(*process).is_some_and(|unit| unit.ends_with("nginx.service"))
+    };
+    processes::all().into_iter().filter(is_nginx).collect()
+}
+
+fn load_site(path: &Path) -> Result<(), String> {
+    if !run_command(&["nginx", "-T"])?.contains(&*path.to_string_lossy()) {
+        return Err(
+            "nginx.conf lacks the line `include /etc/nginx/conf.d/*.conf;` in its block http"
+                .to_owned(),
+        );
+    }
+    systemctl(&["enable", "--now", "nginx"])
+}
+
+/// Deletes a file, if it is there.
+pub(super) fn delete(file: &Path) -> Result<(), String> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(path_error(file)(error)),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn path_error(path: &Path) -> impl Fn(io::Error) -> String + use<> {
+    let path = path.display().to_string();
+    move |error| format!("{path}: {error}")
+}
+
+/// Runs a program to its end, and returns its output.
+pub(crate) fn run_command(args: &[impl AsRef<str>]) -> Result<String, String> {
+    let args = Vec::from_iter(args.iter().map(AsRef::as_ref));
+    let (program, arguments) = args.split_first().ok_or("there is no command")?;
+    let result = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
+    match result.status.success() {
+        true => Ok(String::from_utf8_lossy(&result.stdout).into_owned()),
+        false => Err(format!(
+            "{}: {}",
+            args.join(" "),
+            shorten(String::from_utf8_lossy(&result.stderr).trim(), QUOTED_BYTES_MAX)
+        )),
+    }
+}
+
+/// Returns the fields of an entry of `passwd` or `group`, by its name or its number.
+pub(super) fn getent(list: &str, key: &str) -> Option<Vec<String>> {
+    let line = run_command(&["getent", list, "--", key]).ok()?;
+    Some(line.trim_end().split(':').map(str::to_owned).collect())
+}

@@ -1,0 +1,142 @@
+//! Changes that a server needs behind an outer balancer: nginx with a free port, and the grant by which its node writes the site.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::GroupName;
+use baton_rollout::cluster::settings::definition::GroupDomains;
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
+use serde::{Deserialize, Serialize};
+
+use super::ProvisioningPlan;
+use super::change::{DEFAULT_SITE, PlanStep, run_command};
+use super::frontend::{add_preset_snippets, add_running_nginx, describe_site_upgrade, store_grant};
+use baton_balancer::binary;
+use baton_balancer::domains::SiteGrant;
+use baton_balancer::nginx::NginxSurvey;
+use baton_host::site::SiteEdition;
+use baton_host::snippet_files::CONNECTIONS;
+
+/// Site that a server is to have for an outer balancer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExternalBalancerSite {
+    /// The balancer; `None` removes the site.
+    pub behind: Option<ExternalBalancer>,
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its port.
+    pub groups: Option<BTreeSet<GroupName>>,
+}
+
+impl ExternalBalancerSite {
+    pub(super) fn add_to(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<(), String> {
+        let before = SiteGrant::load(group)?;
+        let Some(behind) = &self.behind else {
+            let outer = before.filter(|grant| grant.behind.is_some());
+            return outer.map_or(Ok(()), |grant| withdraw(plan, group, grant));
+        };
+        let port = behind.port;
+        let remedy = "Choose another --front-port, or remove that site";
+        let file = claim_port(plan, group, (port, remedy), self.groups.as_ref())?;
+        add_preset_snippets(plan, group, &[CONNECTIONS]);
+        let file = before.as_ref().map_or(file, |it| it.file.clone());
+        let grant = SiteGrant {
+            domains: GroupDomains::default(),
+            file,
+            behind: Some(behind.clone()),
+            is_default_server: false,
+            edition: SiteEdition::Second,
+        };
+        if before.as_ref() != Some(&grant) {
+            let description = format!(
+                "keep {} up to date: nginx passes port {port} to {group}, answers {HEALTH_PATH}, and takes the client's address and scheme only from {}",
+                grant.file.display(),
+                behind.to_flag_value()
+            );
+            let closed = before
+                .iter()
+                .flat_map(|it| &it.behind)
+                .find(|it| it.port != port)
+                .map(|it| format!("close port {}\n", it.port));
+            let served = before.as_ref().filter(|before| before.behind.is_some());
+            let update = served
+                .and_then(|before| describe_site_upgrade(group, before, &grant))
+                .unwrap_or_default();
+            plan.changes.push(store_grant(
+                group,
+                &grant,
+                closed.unwrap_or_default() + &description + &update,
+            )?);
+        }
+        Ok(())
+    }
+}
+
+/// Adds an nginx in which the group can have the default site of a port, and returns the file for that site. A site of a group that
+/// is not among the `groups` of the mesh gives way.
+pub(super) fn claim_port(
+    plan: &mut ProvisioningPlan,
+    group: &GroupName,
+    (port, remedy): (u16, &str),
+    groups: Option<&BTreeSet<GroupName>>,
+) -> Result<PathBuf, String> {
+    let survey = if binary::find("nginx").is_some() && !plan.packages.contains("nginx") {
+        NginxSurvey::read(group, &[])?
+    } else {
+        NginxSurvey::debian_default(group)
+    };
+    let taken = Vec::from_iter(survey.ports.iter().filter(|(it, ..)| *it == port));
+    match taken.iter().find(|(_, file, _)| !is_welcome_page(file)) {
+        Some((.., line)) => {
+            return Err(format!("your own site has port {port}, in {line}. {remedy}"));
+        }
+        None => plan.changes.extend(taken.first().map(|_| PlanStep::DropDefaultSite)),
+    }
+    for other in SiteGrant::groups().iter().filter(|it| *it != group) {
+        let Some(grant) = SiteGrant::load(other)?.filter(|grant| default_port(grant) == Some(port))
+        else {
+            continue;
+        };
+        if groups.is_none_or(|groups| groups.contains(other)) {
+            return Err(format!("the group {other} has port {port}. {remedy}"));
+        }
+        withdraw(plan, other, grant)?;
+    }
+    add_running_nginx(plan, &[port], None)?;
+    Ok(survey.file)
+}
+
+/// Returns the port at which a site gets the requests for any name.
+fn default_port(grant: &SiteGrant) -> Option<u16> {
+    grant.behind.as_ref().map(|behind| behind.port).or(grant.is_default_server.then_some(80))
+}
+
+fn withdraw(
+    plan: &mut ProvisioningPlan,
+    group: &GroupName,
+    grant: SiteGrant,
+) -> Result<(), String> {
+    let Some(port) = default_port(&grant) else { return Ok(()) };
+    plan.changes.push(store_grant(
+        group,
+        &SiteGrant { behind: None, is_default_server: false, ..grant },
+        format!("stop passing port {port} to {group}"),
+    )?);
+    Ok(())
+}
+
+/// Whether a file has the site of Debian's package, and nobody has made anything of it.
+pub(super) fn is_welcome_page(file: &Path) -> bool {
+    let is_custom_page = |entry: &std::fs::DirEntry| entry.file_name() != "index.nginx-debian.html";
+    file == Path::new(DEFAULT_SITE)
+        && file.is_symlink()
+        && !std::fs::read_dir("/var/www/html")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|it| is_custom_page(&it))
+        && run_command(&["dpkg", "--verify", "nginx-common"])
+            .is_ok_and(|it| !it.contains("sites-available/default"))
+}

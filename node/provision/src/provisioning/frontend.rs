@@ -1,0 +1,361 @@
+//! Changes that a balancer needs for the domains of a group: nginx, certbot, and the grant by which its node writes the site.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_rollout::cluster::settings::definition::GroupDomains;
+use baton_rollout::domain::Domain;
+use serde::{Deserialize, Serialize};
+
+use super::ProvisioningPlan;
+use super::change::{FileOwnership, NewFile, PlanStep, indented, nginx_processes};
+use super::external_balancer::claim_port;
+use super::kind::add_nginx;
+use baton_api::systemctl::systemctl;
+use baton_api::view::format_local_time;
+use baton_balancer::binary;
+use baton_balancer::domains::certificate::{CertificateBundle, FILE_BYTES_MAX};
+use baton_balancer::domains::{SiteGrant, certbot, custom_certificate_path, own_lines};
+use baton_balancer::haproxy_config::files::diff;
+use baton_balancer::nginx::{NginxSurvey, preview};
+use baton_files::access::FileAccess;
+use baton_files::text_file;
+use baton_host::site::SiteEdition;
+use baton_host::snippet_files::{DOMAIN_UPLOADS, PresetSnippet, local_path};
+use baton_host::{clock, processes, tcp_table};
+
+/// Timers by which the packages of certbot renew certificates.
+const CERTBOT_TIMERS: [&str; 3] =
+    ["certbot.timer", "certbot-renew.timer", "snap.certbot.renew.timer"];
+
+/// Longest name that nginx takes without `server_names_hash_bucket_size`.
+const NAME_BYTES_MAX: usize = 46;
+
+/// Site that a balancer is to have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FrontendSite {
+    /// Domains to serve.
+    pub domains: GroupDomains,
+    /// New certificate of a person's own. Without it, the balancer keeps the one that it has.
+    pub certificate: Option<CertificateBundle>,
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its domains.
+    pub groups: Option<BTreeSet<GroupName>>,
+    /// Whether other groups give up these domains.
+    #[serde(default)]
+    pub takes_domains: bool,
+    /// Whether the site has no domain, and gets each request at port 80 for which nginx has no other one.
+    #[serde(default)]
+    pub is_default_server: bool,
+}
+
+/// Returns the certificate that a person has given to a group on this server.
+pub fn local_certificate(group: &GroupName) -> Option<CertificateBundle> {
+    CertificateBundle::from_pem(
+        &text_file::read(&custom_certificate_path(group), FILE_BYTES_MAX).ok()?,
+    )
+    .ok()
+}
+
+impl FrontendSite {
+    /// Returns the ports at which users reach the site.
+    pub(super) fn ports(&self) -> &'static [u16] {
+        match (self.domains.names.is_empty(), self.is_default_server) {
+            (false, _) => &[80, 443],
+            (true, true) => &[80],
+            (true, false) => &[],
+        }
+    }
+
+    pub(super) fn add_to(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<(), String> {
+        let (names, before) = (&self.domains.names, SiteGrant::load(group)?);
+        let dropped =
+            before.iter().flat_map(|it| &it.domains.names).filter(|it| !names.contains(it));
+        for domain in dropped.filter(|it| certbot::certificate_files(it).chain.exists()) {
+            plan.notes.push(format!("certbot goes on renewing {domain}. To end that afterwards: certbot delete --cert-name {}", certbot::certificate_name(domain)));
+        }
+        let file = match &before {
+            _ if self.is_default_server => self
+                .add_default_server(plan, group)
+                .map(|file| before.as_ref().map_or(file, |grant| grant.file.clone()))?,
+            None if names.is_empty() => return Ok(()),
+            Some(grant) if names.is_empty() && grant.behind.is_some() => return Ok(()),
+            Some(grant) if names.is_empty() => grant.file.clone(),
+            // Another file would leave the site in the earlier one.
+            _ => self
+                .add_nginx_and_certbot(plan, group)
+                .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
+        };
+        self.add_certificate(plan, group)?;
+        let grant = SiteGrant {
+            domains: self.domains.clone(),
+            file,
+            behind: None,
+            is_default_server: self.is_default_server,
+            edition: SiteEdition::Second,
+        };
+        if before.as_ref() != Some(&grant) {
+            plan.changes.push(grant_change(group, before.as_ref(), &grant)?);
+        }
+        // In this order, a domain that moves is never without a site.
+        self.take_from_others(plan, group)
+    }
+
+    /// Adds an nginx whose port 80 is free. Returns the file for the site.
+    fn add_default_server(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<PathBuf, String> {
+        if is_active("haproxy") {
+            return Err("HAProxy runs there, and --default-server writes a site for nginx. Keep your frontend in HAProxy".to_owned());
+        }
+        let remedy = format!(
+            "Give {group} a --domain. Or add --default-server=false, and let a site of your own lead to {group}"
+        );
+        let file = claim_port(plan, group, (80, &remedy), self.groups.as_ref())?;
+        add_preset_snippets(plan, group, &[]);
+        Ok(file)
+    }
+
+    /// Adds nginx and certbot. Returns the file for the site.
+    fn add_nginx_and_certbot(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<PathBuf, String> {
+        if is_active("haproxy") {
+            return Err("HAProxy runs there, and --domain writes a site for nginx. Keep your frontend in HAProxy, and leave --domain out".to_owned());
+        }
+        let lacks_certbot = !self.domains.has_own_certificate && binary::find("certbot").is_none();
+        add_running_nginx(plan, self.ports(), lacks_certbot.then_some("certbot"))?;
+        let survey = if !plan.packages.contains("nginx") {
+            NginxSurvey::read(group, &self.domains.names)?
+        } else {
+            NginxSurvey::debian_default(group)
+        };
+        if !self.domains.has_own_certificate
+            && !plan.packages.contains("certbot")
+            && !CERTBOT_TIMERS.into_iter().any(is_active)
+        {
+            match CERTBOT_TIMERS.into_iter().find(|it| systemctl(&["cat", it]).is_ok()) {
+                Some(timer) => plan.changes.push(PlanStep::Start(timer)),
+                None => plan.notes.push("certbot has no timer. Unless cron runs `certbot renew`, only a running baton renews certificates".to_owned()),
+            }
+        }
+        add_preset_snippets(plan, group, &[]);
+        if !survey.has_names_bucket_size
+            && self.domains.names.iter().any(|it| it.as_str().len() > NAME_BYTES_MAX)
+        {
+            plan.changes.push(new_file(
+                "/etc/nginx/conf.d/baton-long-names.conf".into(),
+                "server_names_hash_bucket_size 256;\n",
+            ));
+        }
+        plan.notes.extend(survey.notes);
+        Ok(survey.file)
+    }
+
+    /// Takes the domains from other groups here, if a person has agreed or the mesh no longer has those groups.
+    fn take_from_others(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<(), String> {
+        for other in SiteGrant::groups().iter().filter(|it| *it != group) {
+            let Some(before) = SiteGrant::load(other)? else { continue };
+            let Some(domain) =
+                before.domains.names.iter().find(|it| self.domains.names.contains(it))
+            else {
+                continue;
+            };
+            let exists = self.groups.as_ref().is_none_or(|it| it.contains(other));
+            if exists && !self.takes_domains {
+                return Err(format!(
+                    "the group {other} has {domain}. To move it, once {group} has a release: baton group create {group} --domain {domain}"
+                ));
+            }
+            let mut grant = before.clone();
+            grant.domains.names.retain(|name| exists && !self.domains.names.contains(name));
+            grant.domains.has_own_certificate &= !grant.domains.names.is_empty();
+            plan.changes.push(grant_change(other, Some(&before), &grant)?);
+        }
+        Ok(())
+    }
+
+    fn add_certificate(
+        &self,
+        plan: &mut ProvisioningPlan,
+        group: &GroupName,
+    ) -> Result<(), String> {
+        if !self.domains.has_own_certificate || self.domains.names.is_empty() {
+            let unused = Some(custom_certificate_path(group)).filter(|it| it.exists());
+            plan.notes.extend(unused.map(|file| format!("{} keeps your earlier certificate and its key. Delete it once no site shows it", file.display())));
+            return Ok(());
+        }
+        let (path, current) = (custom_certificate_path(group), local_certificate(group));
+        let advice = "Add --certificate FILE, or --certificate none to let certbot get one";
+        let bundle = self.certificate.as_ref().or(current.as_ref());
+        let bundle = bundle.ok_or_else(|| {
+            format!("{group} has a certificate of your own, which this server lacks. {advice}")
+        })?;
+        let end = bundle
+            .check(&self.domains.names, clock::wall())
+            .map_err(|reason| format!("{reason}. {advice}"))?;
+        if bundle.is_missing_chain() {
+            plan.notes.push("the certificate comes without its chain, and clients refuse it unless they know its issuer. Use fullchain.pem, or add the intermediate's file".to_owned());
+        }
+        if current.as_ref() != Some(bundle) {
+            let description = format!(
+                "write your certificate, which ends on {}, and its key into {}",
+                format_local_time(end.0),
+                path.display()
+            );
+            plan.changes.push(PlanStep::Replace {
+                path,
+                text: bundle.text().to_owned(),
+                access: FileAccess::Private,
+                description,
+            });
+        }
+        Ok(())
+    }
+}
+
+fn is_active(unit: &str) -> bool {
+    systemctl(&["is-active", "--quiet", unit]).is_ok()
+}
+
+fn new_file(path: PathBuf, text: &str) -> PlanStep {
+    PlanStep::File(NewFile {
+        path,
+        text: text.to_owned(),
+        rights: FileOwnership::public(),
+        is_secret: false,
+    })
+}
+
+/// Adds an nginx that runs and can have these ports, and a further package.
+pub(super) fn add_running_nginx(
+    plan: &mut ProvisioningPlan,
+    ports: &[u16],
+    package: Option<&'static str>,
+) -> Result<(), String> {
+    for &port in ports {
+        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !nginx_listens_on(port) {
+            return Err(format!(
+                "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
+            ));
+        }
+    }
+    add_nginx(plan, package)?;
+    if binary::find("nginx").is_none() || !is_active("nginx") {
+        plan.changes.push(PlanStep::Start("nginx"));
+    }
+    Ok(())
+}
+
+/// Adds the first files with a person's own lines for a site, and these `further` ones. A person may delete or rename them.
+pub(super) fn add_preset_snippets(
+    plan: &mut ProvisioningPlan,
+    group: &GroupName,
+    further: &[PresetSnippet],
+) {
+    let presets = [DOMAIN_UPLOADS].iter().chain(further).filter(|_| !own_lines(group).exists());
+    plan.changes.extend(
+        presets.filter_map(|preset| Some(new_file(local_path(group, preset.path)?, preset.text))),
+    );
+}
+
+/// Returns the change that stores a grant, with the words for its effect.
+pub(super) fn store_grant(
+    group: &GroupName,
+    grant: &SiteGrant,
+    description: String,
+) -> Result<PlanStep, String> {
+    let text = serde_json::to_string_pretty(grant).map_err(|it| it.to_string())? + "\n";
+    Ok(PlanStep::Replace {
+        path: SiteGrant::path(group),
+        text,
+        access: FileAccess::Public,
+        description,
+    })
+}
+
+/// Returns the words for the step from an earlier form of a site to the present one, with the difference.
+pub(super) fn describe_site_upgrade(
+    group: &GroupName,
+    before: &SiteGrant,
+    grant: &SiteGrant,
+) -> Option<String> {
+    let earlier = (before.edition != grant.edition)
+        .then(|| SiteGrant { edition: before.edition, ..grant.clone() })?;
+    let lines = diff(&preview(group, &earlier), &preview(group, grant));
+    Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
+}
+
+/// Returns whether nginx listens at a port. Its files do not tell, because it may not have read them.
+pub(super) fn nginx_listens_on(port: u16) -> bool {
+    let inodes =
+        nginx_processes().into_iter().filter_map(processes::sockets).flatten().collect_set();
+    tcp_table::listening().is_ok_and(|all| {
+        all.iter().any(|socket| socket.local.port() == port && inodes.contains(&socket.inode))
+    })
+}
+
+/// Returns the change that stores a grant. A first one shows the site as it will be with its certificates.
+fn grant_change(
+    group: &GroupName,
+    before: Option<&SiteGrant>,
+    grant: &SiteGrant,
+) -> Result<PlanStep, String> {
+    let (path, GroupDomains { names, has_own_certificate }) =
+        (SiteGrant::path(group), &grant.domains);
+    let earlier = before.map_or(&[][..], |it| &it.domains.names);
+    let dropped =
+        Vec::from_iter(earlier.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
+    let mut lines = Vec::new();
+    if !dropped.is_empty() {
+        lines.push(format!("stop serving {} for {group}", dropped.join(", ")));
+    }
+    match (before.is_some_and(|before| before.is_default_server), grant.is_default_server) {
+        (true, false) => lines.push(format!("stop serving {group} for any name at port 80")),
+        (false, true) => lines.push(format!(
+            "serve {group} by HTTP at port 80, for each name that no other site has, and note that in {}\nkeep {} up to date:{}",
+            path.display(),
+            grant.file.display(),
+            indented(&preview(group, grant))
+        )),
+        _ => {}
+    }
+    if !names.is_empty() && !has_own_certificate {
+        lines.push(format!(
+            "let certbot get certificates, for which you agree to {}",
+            certbot::terms()
+        ));
+    }
+    if !names.is_empty() {
+        lines.push(format!(
+            "serve {} for {group}, and note that in {}",
+            grant.domains.describe(),
+            path.display()
+        ));
+    }
+    let mut description = lines.join("\n");
+    if !names.is_empty() && earlier.is_empty() {
+        let site = indented(&preview(group, grant));
+        description += &format!(
+            "\nkeep {} up to date, with this for each domain:{site}",
+            grant.file.display()
+        );
+    } else if !names.is_empty() {
+        description.extend(before.and_then(|before| describe_site_upgrade(group, before, grant)));
+    }
+    store_grant(group, grant, description)
+}

@@ -1,0 +1,241 @@
+//! Changes that a kind of group needs: an engine for containers, or nginx and PHP-FPM for a site.
+
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+use std::path::Path;
+
+use baton_base::id::GroupName;
+use baton_rollout::cluster::settings::definition::GroupKind;
+
+use super::change::{FileOwnership, NewFile, PlanStep, run_command};
+use super::{ProvisionRequest, ProvisioningPlan};
+use baton_api::systemctl::systemctl;
+use baton_files::engine::ContainerEngine;
+use baton_files::paths::{DATA_DIR, current_link};
+use baton_host::config::GroupConfig;
+use baton_host::site::{self, SiteEdition, SiteKind};
+use baton_host::snippet_files::SITE_UPLOADS;
+use baton_service::settings_support::provisioned_kind;
+
+/// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki ask for.
+const PHP_PACKAGES: [&str; 11] = [
+    "php-fpm",
+    "php-cli",
+    "php-curl",
+    "php-gd",
+    "php-intl",
+    "php-mbstring",
+    "php-mysql",
+    "php-pgsql",
+    "php-sqlite3",
+    "php-xml",
+    "php-zip",
+];
+
+/// Directories in which packages put the programs of nginx and apt.
+const BINARY_DIRECTORIES: [&str; 4] =
+    ["/usr/local/sbin", "/usr/sbin", "/usr/local/bin", "/usr/bin"];
+
+/// Returns the lines for `node.toml`.
+pub(super) fn config_table(group: &GroupName, kind: GroupKind) -> String {
+    match kind.is_site() {
+        true => format!(
+            "[groups.{group}]\nsite = \"{}\"\nuser = \"{}\"\n",
+            kind.name(),
+            site::web_user()
+        ),
+        false => format!("[groups.{group}.container]\nengine = \"{}\"\n", kind.name()),
+    }
+}
+
+/// Adds the changes for a server that will have these `settings`.
+pub(super) fn add_to(
+    plan: &mut ProvisioningPlan,
+    request: &ProvisionRequest,
+    kind: GroupKind,
+    settings: &GroupConfig,
+) -> Result<(), String> {
+    let group = &request.group;
+    if let Some(other) = provisioned_kind(settings).filter(|it| *it != kind) {
+        return Err(format!(
+            "its node.toml has {group} as {}, and baton changes no value there. Remove that line, or name --kind {0}",
+            other.name()
+        ));
+    }
+    match engine_of(kind) {
+        Some(engine) => add_engine(plan, engine),
+        None => add_site(plan, request, kind, settings),
+    }
+}
+
+pub(super) fn engine_of(kind: GroupKind) -> Option<ContainerEngine> {
+    match kind {
+        GroupKind::Docker => Some(ContainerEngine::Docker),
+        GroupKind::Podman => Some(ContainerEngine::Podman),
+        GroupKind::Static | GroupKind::Php => None,
+    }
+}
+
+pub(super) fn has_binary(name: &str) -> bool {
+    BINARY_DIRECTORIES.iter().any(|it| Path::new(it).join(name).is_file())
+}
+
+fn add_packages(plan: &mut ProvisioningPlan, packages: Vec<&'static str>) -> Result<(), String> {
+    match packages.as_slice() {
+        [] => {}
+        all if !has_binary("apt-get") => {
+            return Err(format!(
+                "baton installs packages only with apt. Install what Debian calls {}",
+                all.join(" ")
+            ));
+        }
+        _ => plan.packages.extend(packages.into_iter().map(str::to_owned)),
+    }
+    Ok(())
+}
+
+/// Adds further packages, together with nginx if neither the server nor the plan has it.
+pub(super) fn add_nginx(
+    plan: &mut ProvisioningPlan,
+    further: impl IntoIterator<Item = &'static str>,
+) -> Result<(), String> {
+    let is_new = !has_binary("nginx");
+    add_packages(plan, is_new.then_some("nginx").into_iter().chain(further).collect())?;
+    if is_new && !plan.drops_welcome_page() {
+        plan.changes.push(PlanStep::DropDefaultSite);
+    }
+    Ok(())
+}
+
+pub(super) fn add_engine(
+    plan: &mut ProvisioningPlan,
+    engine: ContainerEngine,
+) -> Result<(), String> {
+    engine.blocker().map_or(Ok(()), Err)?;
+    let package = if engine == ContainerEngine::Docker { "docker.io" } else { "podman" };
+    add_packages(plan, Vec::from_iter(engine.executable().is_err().then_some(package)))?;
+    if engine == ContainerEngine::Docker && systemctl(&["is-active", "docker"]).is_err() {
+        plan.changes.push(PlanStep::Start("docker"));
+    } else if !plan.packages.contains(package) {
+        run_command(&["timeout", "60", &engine.executable()?.to_string_lossy(), "ps", "--quiet"])
+            .map_err(|reason| format!("{engine} does not answer: {reason}"))?;
+    }
+    Ok(())
+}
+
+fn add_site(
+    plan: &mut ProvisioningPlan,
+    request: &ProvisionRequest,
+    kind: GroupKind,
+    settings: &GroupConfig,
+) -> Result<(), String> {
+    let (group, is_php) = (&request.group, kind == GroupKind::Php);
+    // A stored definition has an earlier port, and only one in the server's own table overrides the request.
+    let local_port = || settings.vars.get("port").and_then(|it| it.parse().ok());
+    let port = request.port.filter(|_| !settings.overridden.contains(&"port")).or_else(local_port);
+    let port = port.ok_or("nginx needs a port for the site: add --port")?;
+    let path = site::nginx_file(group);
+    let current = std::fs::read_to_string(&path).ok();
+    // The balancers send to the present port until this server has had its turn.
+    let in_use =
+        local_port().filter(|old_port| *old_port != port && site::has_port(group, old_port));
+    // nginx still has the port of a site whose file a person has just deleted.
+    let has_port = match &current {
+        Some(text) => text.contains(&format!("listen {port} ")),
+        None => local_port() == Some(port) && current_link(Path::new(DATA_DIR), group).exists(),
+    };
+    // So it is with a welcome page that an interrupted command has left.
+    let has_port =
+        has_port || (plan.is_resumed && port == 80 && super::frontend::nginx_listens_on(port));
+    if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
+        return Err(format!(
+            "another site or program has port {port}. Choose a free one with --port"
+        ));
+    }
+    let php = PHP_PACKAGES.into_iter().filter(|_| is_php && site::php_fpm().is_none());
+    add_nginx(plan, php)?;
+    let fill = |template: &str| {
+        template
+            .replace("@GROUP@", group.as_str())
+            .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
+            .replace("@INCLUDE@.", &site::include_path(group, "").to_string_lossy())
+            .replace("@TOOLS@", &tool_files_regex())
+            .replace("@LINES@", &site::snippets_directory(group).to_string_lossy())
+            .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
+    };
+    if is_php && !site::pool_file(group).exists() {
+        let limit =
+            (site::snippets_directory(group).join("uploads.conf"), SITE_UPLOADS.text.to_owned());
+        let files = [limit, (site::pool_file(group), initial_pool_config(group))];
+        let new = |(path, text)| {
+            PlanStep::File(NewFile {
+                path,
+                text,
+                rights: FileOwnership::public(),
+                is_secret: false,
+            })
+        };
+        plan.changes.extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new));
+        plan.notes.push(format!(
+            "PHP's own sessions will be files that no other server sees. If the application calls session_start, set \
+             php_value[session.save_path] to shared storage in the php.conf of: baton group set {group} --lines DIRECTORY. Or keep sessions in a database"
+        ));
+    }
+    let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+    let hosts = [""].into_iter().chain(has_ipv6.then_some("[::]:"));
+    let listen = [port].into_iter().chain(in_use).flat_map(|port| {
+        hosts.clone().map(move |host| format!("listen {host}{port} default_server;"))
+    });
+    let body =
+        include_str!("site.conf").replace("@LISTEN@", &Vec::from_iter(listen).join(" ")).replace(
+            "@KIND@",
+            if is_php { include_str!("php.conf") } else { include_str!("static.conf") },
+        );
+    let text = with_checksum(&fill(&body));
+    match current {
+        Some(current) if !is_unchanged(&current) => {
+            let how = match SiteEdition::detect(group) {
+                SiteEdition::First => format!(
+                    ". It is the site of baton 0.5. For today's, move your changes to {}/own.conf, delete the site's file without a reload of nginx, and repeat this command",
+                    site::snippets_directory(group).display()
+                ),
+                SiteEdition::Second => String::new(),
+            };
+            plan.notes
+                .push(format!("{} has your changes, and stays as it is{how}", path.display()));
+        }
+        // If the port is free, an earlier attempt has ended before the reload.
+        Some(current)
+            if current == text && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
+        _ => plan.changes.push(PlanStep::Site {
+            path,
+            text,
+            site: (group.clone(), if is_php { SiteKind::Php } else { SiteKind::Static }),
+        }),
+    }
+    Ok(())
+}
+
+/// Returns the regular expression for the files that a PHP site sends to nobody.
+fn tool_files_regex() -> String {
+    let names = site::DENIED_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
+    format!("/({})$", names.join("|"))
+}
+
+/// Returns the first configuration of a group's PHP-FPM.
+pub(super) fn initial_pool_config(group: &GroupName) -> String {
+    include_str!("pool.conf")
+        .replace("@GROUP@", group.as_str())
+        .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
+}
+
+/// Whether a site is as baton has written it.
+pub(super) fn is_unchanged(site: &str) -> bool {
+    site.split_once('\n').is_some_and(|(_, body)| with_checksum(body) == site)
+}
+
+/// Puts a line above a file by which baton sees whether a person has changed it.
+fn with_checksum(body: &str) -> String {
+    let mut hash = blake3::hash(body.as_bytes()).to_hex();
+    hash.truncate(8);
+    format!("# Written by baton ({hash}), which keeps this file once you have changed it.\n{body}")
+}

@@ -1,0 +1,45 @@
+//! Turn of a command at changing this server: the wait for it, and the progress that a person sees.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use baton_files::access::FileAccess;
+
+use super::change::path_error;
+
+const LOCK_PATH: &str = "/run/baton-preparation.lock";
+
+/// Time for which a command waits for another one, or for apt.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// Beginning of a line of progress, which a laptop shows at once.
+pub const PROGRESS_PREFIX: &str = "... ";
+
+/// The work goes on if the person has left.
+pub(super) fn print_progress(text: &str) {
+    let _ = writeln!(io::stderr(), "{PROGRESS_PREFIX}{text}");
+}
+
+/// Waits until no other preparation runs. One goes on after a Ctrl-C at the laptop.
+pub(crate) fn acquire() -> Result<File, String> {
+    let failed = path_error(Path::new(LOCK_PATH));
+    let file = FileAccess::Private
+        .open_or_create(LOCK_PATH)
+        .and_then(|_| File::open(LOCK_PATH))
+        .map_err(failed)?;
+    let started = Instant::now();
+    if file.try_lock().is_err() {
+        print_progress("waits for an earlier command that changes this server");
+    }
+    while file.try_lock().is_err() {
+        if started.elapsed() > LOCK_TIMEOUT {
+            return Err(format!(
+                "another command still changes this server. To find it: lslocks | grep {LOCK_PATH}"
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok(file)
+}

@@ -1,0 +1,310 @@
+//! Preparation of a server for a group: packages, files of nginx and PHP, a unit, and lines of `node.toml`.
+//!
+//! All this gives power over the machine. So only a command of root does it, after a person has seen the [`ProvisioningPlan`], and never a daemon.
+//!
+//! * `request`: what a server must have; `change`: single changes; `turn`: one command at a time
+//! * `kind`: changes for a container or a site; [`server_template`]: those that make a server like another one; [`frontend`]: those for the domains of
+//!   a balancer; [`external_balancer`]: those for an outer balancer; [`snippets`]: those for a person's own lines
+//! * `site_settings`: those for the table `[site]`; [`apt`]: packages; `firewall`: ports and ufw; [`undo`]: the reverse of it all, for a removed group
+
+pub mod apt;
+pub(crate) mod change;
+pub mod external_balancer;
+mod firewall;
+pub mod frontend;
+mod kind;
+pub(crate) mod lock;
+mod request;
+pub mod server_template;
+mod site_settings;
+pub mod snippets;
+pub mod undo;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use baton_api::systemctl::{DAEMON_UNIT, systemctl};
+use baton_base::collect::CollectTree as _;
+use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
+use baton_host::provisioning_records::{self as records, UnfinishedProvisioning, WrittenSnippets};
+use change::PlanStep;
+pub use lock::PROGRESS_PREFIX;
+pub use request::{GroupBlueprint, GroupRole, ProvisionRequest};
+use snippets::SnippetsChange;
+
+/// Time for nginx to open its ports, and for an engine to answer.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Changes that this server still needs. After a failure or a kill, a new plan has the remaining ones.
+#[derive(Default)]
+struct ProvisioningPlan {
+    /// Packages, which come before all other changes.
+    packages: BTreeSet<String>,
+    changes: Vec<PlanStep>,
+    /// Remarks for a person, such as on a file that stays as it is.
+    notes: Vec<String>,
+    /// Hash of the own lines, if the plan changes any.
+    snippets_hash: Option<String>,
+    is_resumed: bool,
+}
+
+/// Plan in words.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanSummary {
+    /// Changes, with the text of each file that has no secrets.
+    pub changes: Vec<String>,
+    /// Remarks.
+    pub notes: Vec<String>,
+    /// Hashes of the own lines among the changes.
+    #[serde(default)]
+    pub lines: BTreeSet<String>,
+}
+
+/// Compares this server with a request. Changes nothing, and blocks.
+///
+/// # Errors
+/// The server cannot be prepared, for the returned reason.
+pub fn plan(request: &ProvisionRequest) -> Result<PlanSummary, String> {
+    let _lock = lock::acquire()?;
+    let mut shown = ProvisioningPlan::new(
+        request,
+        records::load(&UnfinishedProvisioning::path(&request.group))?,
+    )?
+    .summary();
+    shown.notes.extend(firewall::notes(request, &parse_config(&config_text()?)?));
+    Ok(shown)
+}
+
+/// Makes the changes if they still are the ones that were shown, and checks the outcome. Blocks.
+///
+/// # Errors
+/// A change has failed, and the later ones were not made. Or the server still differs.
+pub fn apply(request: &ProvisionRequest, shown: &PlanSummary, reloads: bool) -> Result<(), String> {
+    let (lock, record) = (lock::acquire()?, UnfinishedProvisioning::path(&request.group));
+    let plan = ProvisioningPlan::new(request, records::load(&record)?)?;
+    if plan.summary().changes != shown.changes {
+        return Err("the server has changed since its plan was shown".to_owned());
+    }
+    let changes_nginx = plan.changes.iter().any(PlanStep::is_for_nginx);
+    records::store(
+        &record,
+        &UnfinishedProvisioning {
+            packages: plan.packages.clone(),
+            has_new_nginx: plan.drops_welcome_page(),
+            changes_nginx,
+        },
+    )?;
+    plan.install(&lock)?;
+    records::store(
+        &record,
+        &UnfinishedProvisioning {
+            changes_nginx,
+            has_new_nginx: plan.drops_welcome_page(),
+            ..UnfinishedProvisioning::default()
+        },
+    )?;
+    plan.changes.iter().try_for_each(PlanStep::apply)?;
+    check_outcome(request)?;
+    let is_for_daemon =
+        |change: &PlanStep| !matches!(change, PlanStep::Snippets(..) | PlanStep::ReloadNginx);
+    if reloads
+        && (plan.is_resumed || !plan.packages.is_empty() || plan.changes.iter().any(is_for_daemon))
+    {
+        reload_daemon()?;
+    }
+    change::delete(&record)
+}
+
+fn reload_daemon() -> Result<(), String> {
+    if systemctl(&["is-active", DAEMON_UNIT]).is_ok() {
+        systemctl(&["reload", DAEMON_UNIT])
+    } else {
+        Ok(())
+    }
+}
+
+/// Waits until a new plan is empty.
+fn check_outcome(request: &ProvisionRequest) -> Result<(), String> {
+    let started = Instant::now();
+    loop {
+        let outcome = ProvisioningPlan::new(request, None).and_then(|rest| {
+            // A system may forbid packages to start their units, such as the timer of certbot.
+            rest.changes
+                .iter()
+                .filter(|change| matches!(change, PlanStep::Start(_)))
+                .try_for_each(PlanStep::apply)?;
+            rest.summary().changes.first().map_or(Ok(()), |description| {
+                let first = description.lines().next().unwrap_or_default().trim_end_matches(':');
+                Err(format!("this has had no effect: {first}. For the cause: journalctl -e"))
+            })
+        });
+        if outcome.is_ok() || started.elapsed() > SETTLE_TIMEOUT {
+            return outcome;
+        }
+        std::thread::sleep(Duration::from_millis(250));
+    }
+}
+
+impl ProvisioningPlan {
+    fn new(
+        request: &ProvisionRequest,
+        unfinished: Option<UnfinishedProvisioning>,
+    ) -> Result<Self, String> {
+        let (group, before) = (&request.group, config_text()?);
+        let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
+        let served = request.kind.filter(|_| !request.only_builds);
+        let tables = request.like.iter().map(|it| it.table.clone());
+        let mut after = before.clone();
+        for table in tables.chain(served.map(|it| kind::config_table(group, it))) {
+            after = edit::with_keys(&after, group, &table).map_err(unreadable)?;
+        }
+        let engine = request.kind.and_then(kind::engine_of);
+        if let Some(engine) = engine {
+            after = edit::with_builds(&after, group, engine).map_err(unreadable)?;
+        }
+        let config = parse_config(&after)?;
+        let changes_nginx = unfinished.as_ref().is_some_and(|earlier| earlier.changes_nginx)
+            && kind::has_binary("nginx");
+        let mut plan = unfinished.map(Self::resume).unwrap_or_default();
+        if let Some(model) = &request.like {
+            model.add_to(&mut plan)?;
+        }
+        match (served.zip(config.groups.get(group)), config.builds.get(group)) {
+            (Some((kind, settings)), _) => kind::add_to(&mut plan, request, kind, settings)?,
+            (None, Some(engine)) => kind::add_engine(&mut plan, *engine)?,
+            (None, None) => {}
+        }
+        if let Some(front) = &request.front {
+            front.add_to(&mut plan, group)?;
+        }
+        if let Some(outer) = &request.outer {
+            outer.add_to(&mut plan, group)?;
+        }
+        plan.add_snippets(request, config.groups.get(group))?;
+        site_settings::add_to(&mut plan, request)?;
+        if changes_nginx || plan.changes.iter().any(PlanStep::is_for_nginx) {
+            plan.changes.push(PlanStep::ReloadNginx);
+        }
+        if after != before {
+            let mut table =
+                edit::extract_group(&after, group).map_err(unreadable)?.unwrap_or_default();
+            if let Some(engine) = config.builds.get(group) {
+                table = edit::with_builds(&table, group, *engine).map_err(unreadable)?;
+            }
+            if request.keeps_config {
+                return Err(format!(
+                    "another tool writes {DEFAULT_CONFIG}. Add these keys to the configuration that it has:{}",
+                    change::indented(&table)
+                ));
+            }
+            plan.changes.push(PlanStep::Configure { text: after, table });
+        }
+        plan.changes.sort_by_key(PlanStep::phase);
+        Ok(plan)
+    }
+
+    fn resume(
+        UnfinishedProvisioning { packages, has_new_nginx, .. }: UnfinishedProvisioning,
+    ) -> Self {
+        // If apt has never begun, the present request decides what is needed.
+        let has_begun =
+            apt::is_interrupted() || packages.iter().any(|package| apt::is_configured(package));
+        let packages = if has_begun { packages } else { BTreeSet::new() };
+        let site = Path::new(change::DEFAULT_SITE);
+        let drops = has_new_nginx
+            && ((packages.contains("nginx") && !apt::is_configured("nginx"))
+                || external_balancer::is_welcome_page(site));
+        Self {
+            packages,
+            changes: Vec::from_iter(drops.then_some(PlanStep::DropDefaultSite)),
+            is_resumed: true,
+            ..Self::default()
+        }
+    }
+
+    fn add_snippets(
+        &mut self,
+        request: &ProvisionRequest,
+        settings: Option<&GroupConfig>,
+    ) -> Result<(), String> {
+        let Some(desired) = request.lines.clone() else { return Ok(()) };
+        desired.files.check()?;
+        let php_user = match settings.map(|settings| &settings.unit.origin) {
+            Some(UnitOrigin::Generated { user: Some(user) }) => user.clone(),
+            _ => baton_host::site::web_user().to_owned(),
+        };
+        let change = SnippetsChange { group: request.group.clone(), desired, php_user };
+        let (description, changes_files) = change.differences()?;
+        self.snippets_hash = changes_files.then(|| change.desired.hash.clone());
+        if change.changes_php() {
+            self.notes.push(format!(
+                "PHP gets its lines at its next start: baton restart -g {}",
+                request.group
+            ));
+        }
+        // A new preset or pool must fit the lines, and those of an interrupted command may be untested.
+        let has_new_file = self.is_resumed
+            || self.changes.iter().any(|change| matches!(change, PlanStep::File(_)));
+        if !description.is_empty() {
+            self.changes.push(PlanStep::Snippets(change, description.join("\n")));
+        } else if !change.desired.files.0.is_empty()
+            && (has_new_file || !WrittenSnippets::path(&request.group).exists())
+        {
+            self.changes.push(PlanStep::Snippets(change, "test the group's own lines".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn drops_welcome_page(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, PlanStep::DropDefaultSite))
+    }
+
+    fn summary(&self) -> PlanSummary {
+        let mut packages = Vec::from_iter(self.packages.iter().map(String::as_str));
+        packages.sort_by_key(|package| *package != "nginx");
+        let install =
+            (!packages.is_empty()).then(|| format!("install the packages {}", packages.join(" ")));
+        let resumed =
+            self.is_resumed.then(|| "finish what an earlier command has begun".to_owned());
+        let changes =
+            resumed.into_iter().chain(install).chain(self.changes.iter().map(PlanStep::describe));
+        PlanSummary {
+            changes: changes.collect(),
+            notes: self.notes.clone(),
+            lines: self.snippets_hash.iter().cloned().collect_set(),
+        }
+    }
+
+    fn install(&self, lock: &File) -> Result<(), String> {
+        if self.packages.is_empty() {
+            return Ok(());
+        }
+        lock::print_progress("installs packages");
+        apt::install(&self.packages, lock).or_else(|reason| {
+            // The package starts nginx, which its welcome page prevents without IPv6, or beside another program at port 80.
+            if !self.drops_welcome_page() || !Path::new(change::DEFAULT_SITE).is_symlink() {
+                return Err(reason);
+            }
+            PlanStep::DropDefaultSite.apply().and_then(|()| apt::install(&self.packages, lock))
+        })
+    }
+}
+
+pub(crate) fn config_text() -> Result<String, String> {
+    let file = Path::new(DEFAULT_CONFIG);
+    match file.exists() {
+        true => config::read(file).map_err(|error| format!("{DEFAULT_CONFIG}: {error}")),
+        false => Ok(String::new()),
+    }
+}
+
+/// Returns the configuration that a daemon would have with this `node.toml`.
+pub(crate) fn parse_config(text: &str) -> Result<Config, String> {
+    Config::from_text(text)
+        .map_err(|reason| format!("the new lines do not fit its configuration: {reason}"))
+}

@@ -1,0 +1,358 @@
+//! Server that others are to resemble: what its group needs beside the release, and the changes that give this to another server.
+//!
+//! That server may have been broken into. So a person sees each path and each unit before it is written, and no file is replaced.
+
+use std::collections::BTreeSet;
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use baton_base::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::change::{FileOwnership, NewFile, PlanStep, getent, run_command};
+use super::{ProvisioningPlan, config_text, parse_config};
+use baton_api::systemctl::systemctl;
+use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG, is_database};
+use baton_host::config::{GroupConfig, edit};
+use baton_service::systemd::{UNIT_DIR, drop_in};
+
+/// Size of a unit or of a file of variables that is copied.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+
+/// Needs of a group on one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ServerTemplate {
+    /// Table of the group in `node.toml`.
+    pub(super) table: String,
+    /// Port of the service.
+    pub port: Option<u16>,
+    /// Entries of `group` and of `passwd` for the owners of processes and files. In the latter, the group is a name.
+    groups: BTreeSet<Vec<String>>,
+    users: BTreeSet<Vec<String>>,
+    directories: Vec<(PathBuf, FileOwnership)>,
+    files: Vec<NewFile>,
+    /// Units that start at boot.
+    enabled: Vec<String>,
+    /// Programs that the units start, and that no release brings.
+    programs: BTreeSet<PathBuf>,
+    /// Files that are not copied, each with the reason.
+    left_out: Vec<(PathBuf, String)>,
+}
+
+impl ServerTemplate {
+    /// Describes this server. Blocks.
+    ///
+    /// # Errors
+    /// The server has nothing of its own for the group, or systemd does not answer.
+    pub fn from_this_server(group: &GroupName) -> Result<Self, String> {
+        let text = config_text()?;
+        let table = edit::extract_group(&text, group).map_err(|it| it.to_string())?;
+        let table = table.ok_or_else(|| format!("{DEFAULT_CONFIG} has no [groups.{group}], so there is nothing to copy. Leave out --like"))?;
+        let settings = parse_config(&text)?
+            .groups
+            .remove(group)
+            .ok_or_else(|| format!("its node.toml has no [groups.{group}]"))?;
+        let port = settings.vars.get("port").and_then(|it| it.parse().ok());
+        let mut template = Self { table, port, ..Self::default() };
+        if settings.unit.is_adopted() {
+            template.add_directory(&settings.unit.directory);
+            settings.unit_names().iter().try_for_each(|unit| template.add_unit(unit, &settings))?;
+        } else if let Some(file) = &settings.converted {
+            template.add_conversion(file, &settings)?;
+        } else if let baton_host::config::UnitOrigin::Generated { user: Some(user) } =
+            &settings.unit.origin
+        {
+            template.add_user(user);
+        }
+        let environment = &settings.unit.environment;
+        environment
+            .file
+            .iter()
+            .chain(environment.credentials.values())
+            .for_each(|it| template.add_file(it, it, true));
+        template
+            .programs
+            .extend(environment.command.first().map(PathBuf::from).filter(|it| it.is_absolute()));
+        for path in settings.unit.persist.iter().filter(|_| settings.has_custom_directory) {
+            match settings.unit.directory.join(path) {
+                kept if kept.is_dir() && settings.unit.is_adopted() => {
+                    template.add_directory(&kept)
+                }
+                kept if kept.is_dir() => {} // the first deployment makes it, with the files of the release
+                kept if is_database(path) => {
+                    template.left_out.push((kept, "each server has its own database".to_owned()))
+                }
+                kept => template.add_file(&kept, &kept, true),
+            }
+        }
+        Ok(template)
+    }
+
+    /// The former units are only the way back: a person may have deleted them, and the release may bring their programs by now.
+    fn add_conversion(&mut self, file: &Path, settings: &GroupConfig) -> Result<(), String> {
+        let record = baton_service::conversion::Conversion::load(file)?;
+        self.add_directory(&settings.unit.directory);
+        self.add_file(file, file, false);
+        self.add_user(&record.user);
+        for (key, value) in
+            record.units().flat_map(|former| &former.lines).filter_map(|line| line.split_once('='))
+        {
+            let path = Path::new(value.trim_start_matches('-'));
+            match key {
+                "EnvironmentFile"
+                    if path.is_file() && !path.starts_with(&settings.unit.directory) =>
+                {
+                    self.add_file(path, path, true)
+                }
+                "Group" | "SupplementaryGroups" => self
+                    .groups
+                    .extend(value.split_whitespace().filter_map(|name| getent("group", name))),
+                _ => {}
+            }
+        }
+        record.units().try_for_each(|former| self.add_unit(&former.unit, settings))?;
+        self.programs.retain(|program| !program.starts_with("/usr/bin"));
+        Ok(())
+    }
+
+    fn add_unit(&mut self, unit: &str, settings: &GroupConfig) -> Result<(), String> {
+        let read_property = |name: &str| {
+            run_command(&["systemctl", "show", "--value", "--property", name, "--", unit])
+        };
+        let baton_drop_in = drop_in::path(&settings.unit.with_name(unit));
+        for file in read_property("FragmentPath")?.split_whitespace().map(Path::new) {
+            self.add_file(
+                file,
+                &Path::new(UNIT_DIR).join(file.file_name().unwrap_or_default()),
+                false,
+            );
+        }
+        for file in read_property("DropInPaths")?.split_whitespace().map(Path::new).filter(|path| {
+            path.starts_with(UNIT_DIR) && path.file_name() != baton_drop_in.file_name()
+        }) {
+            self.add_file(file, file, false);
+        }
+        // Each line is such as "/etc/shop.env (ignore_errors=no)".
+        for line in read_property("EnvironmentFiles")?.lines() {
+            let file = Path::new(line.rsplit_once(" (").map_or(line, |(path, _)| path));
+            let is_released = file.strip_prefix(&settings.unit.directory).is_ok_and(|relative| {
+                !settings.unit.persist.iter().any(|kept| relative.starts_with(kept))
+            });
+            if file.is_file()
+                && !is_released
+                && !file.starts_with(DATA_DIR)
+                && !file.starts_with("/run")
+            {
+                self.add_file(file, file, true);
+            }
+        }
+        let started = read_property("ExecStart")?;
+        let programs = started
+            .split("{ path=")
+            .skip(1)
+            .filter_map(|rest| Some(PathBuf::from(rest.split_once(" ;")?.0)));
+        self.programs.extend(programs.filter(|program| {
+            match program.strip_prefix(&settings.unit.directory) {
+                Ok(below) => settings.unit.persist.iter().any(|kept| below.starts_with(kept)),
+                Err(_) => program.is_absolute(),
+            }
+        }));
+        if read_property("DynamicUser")?.trim() != "yes" {
+            read_property("User")?.split_whitespace().for_each(|it| self.add_user(it));
+            let groups = read_property("Group")? + &read_property("SupplementaryGroups")?;
+            self.groups.extend(groups.split_whitespace().filter_map(|it| getent("group", it)));
+        }
+        if systemctl(&["is-enabled", "--", unit]).is_ok() {
+            self.enabled.push(unit.to_owned());
+        }
+        let sockets = read_property("TriggeredBy")?;
+        let mut sockets = sockets
+            .split_whitespace()
+            .filter(|name| name.ends_with(".socket") && !unit.ends_with(".socket"));
+        sockets.try_for_each(|socket| self.add_unit(socket, settings))
+    }
+
+    fn add_user(&mut self, name: &str) {
+        let Some(mut user) = getent("passwd", name) else { return };
+        let Some((number, group)) =
+            user.get_mut(3).and_then(|gid| getent("group", gid).map(|group| (gid, group)))
+        else {
+            return;
+        };
+        *number = group.first().cloned().unwrap_or_default();
+        self.groups.insert(group);
+        let home = user.get(5).map(PathBuf::from).filter(|_| baton_host::user::owns_home(name));
+        if self.users.insert(user)
+            && let Some(home) = home
+        {
+            self.add_directory(&home);
+        }
+    }
+
+    /// Returns the rights for a copy at `to`, and adds its parents: often only a closed directory protects a secret.
+    fn rights_at(&mut self, metadata: &Metadata, (from, to): (&Path, &Path)) -> FileOwnership {
+        to.parent().into_iter().for_each(|parent| self.add_directory(parent));
+        // A link leads through directories that the copy does not get.
+        let real = from.canonicalize().unwrap_or_default();
+        let passed = real
+            .ancestors()
+            .skip(1)
+            .filter(|parent| !to.starts_with(parent))
+            .filter_map(|parent| parent.metadata().ok());
+        let rights = passed.fold(FileOwnership::from_metadata(metadata), |rights, parent| {
+            rights.restricted_by(&FileOwnership::from_metadata(&parent))
+        });
+        self.groups.extend(getent("group", &rights.group));
+        self.add_user(&rights.user);
+        rights
+    }
+
+    fn add_directory(&mut self, path: &Path) {
+        let is_new = |template: &Self| template.directories.iter().all(|(known, _)| known != path);
+        let Some(metadata) = path.metadata().ok().filter(|_| is_new(self)) else { return };
+        let rights = self.rights_at(&metadata, (path, path));
+        // It may be the home of its owner, and have been added with that user.
+        if is_new(self) {
+            self.directories.push((path.to_owned(), rights));
+        }
+    }
+
+    /// Returns the rights for a new entry of this server. A parent that exists here stays as it is, and may be more open than the model's.
+    fn rights_here(&self, path: &Path, rights: &FileOwnership) -> FileOwnership {
+        let differing = self.directories.iter().filter(|(parent, theirs)| {
+            path.starts_with(parent)
+                && parent
+                    .metadata()
+                    .is_ok_and(|metadata| FileOwnership::from_metadata(&metadata) != *theirs)
+        });
+        differing.fold(rights.clone(), |rights, (_, parent)| rights.restricted_by(parent))
+    }
+
+    fn add_file(&mut self, from: &Path, to: &Path, is_secret: bool) {
+        if self.files.iter().any(|it| it.path == to) {
+            return;
+        }
+        match read(from) {
+            Ok((metadata, text)) => {
+                let rights = self.rights_at(&metadata, (from, to));
+                self.files.push(NewFile { path: to.to_owned(), text, rights, is_secret });
+            }
+            Err(error) => self.left_out.push((to.to_owned(), error.to_string())),
+        }
+    }
+
+    /// Adds the changes that this server needs.
+    pub(super) fn add_to(&self, plan: &mut ProvisioningPlan) -> Result<(), String> {
+        let missing = Vec::from_iter(self.programs.iter().filter(|it| !it.exists()).cloned());
+        if !missing.is_empty() {
+            return Err(format!(
+                "it lacks {}, which the service starts. baton copies no programs: install that",
+                baton_api::text::list_paths(&missing)
+            ));
+        }
+        self.add_accounts(plan);
+        let is_missing = |path: &PathBuf| path.symlink_metadata().is_err();
+        let mut directories =
+            Vec::from_iter(self.directories.iter().filter(|(path, _)| is_missing(path)).cloned());
+        directories.sort_by(|a, b| a.0.cmp(&b.0));
+        plan.changes.extend(directories.into_iter().map(|(path, rights)| {
+            PlanStep::Directory(path.clone(), self.rights_here(&path, &rights))
+        }));
+        for file in &self.files {
+            // A unit may come from a package, and then lies elsewhere.
+            let unit = file
+                .path
+                .file_name()
+                .filter(|_| file.path.parent() == Some(Path::new(UNIT_DIR)))
+                .map(|name| Path::new("/lib/systemd/system").join(name));
+            match [Some(&file.path), unit.as_ref()].into_iter().flatten().find(|it| !is_missing(it))
+            {
+                None => plan.changes.push(PlanStep::File(NewFile {
+                    is_secret: self.may_hide(file),
+                    rights: self.rights_here(&file.path, &file.rights),
+                    ..file.clone()
+                })),
+                Some(existing) if read(existing).is_ok_and(|(_, text)| text == file.text) => {}
+                Some(existing) => plan.notes.push(format!(
+                    "{} differs from that of the other server, and stays as it is",
+                    existing.display()
+                )),
+            }
+        }
+        if plan
+            .changes
+            .iter()
+            .any(|change| matches!(change, PlanStep::File(file) if file.path.starts_with(UNIT_DIR)))
+        {
+            plan.changes.push(PlanStep::run(&["systemctl", "daemon-reload"]));
+        }
+        for unit in
+            self.enabled.iter().filter(|name| systemctl(&["is-enabled", "--", name]).is_err())
+        {
+            plan.changes.push(PlanStep::run(&["systemctl", "enable", "--", unit]));
+        }
+        let left_out = self.left_out.iter().filter(|(path, _)| is_missing(path));
+        plan.notes.extend(
+            left_out.map(|(path, reason)| format!("{} is not copied: {reason}", path.display())),
+        );
+        Ok(())
+    }
+
+    /// The other server says what is secret. That counts only for a file which a shown text names, and never for a unit.
+    fn may_hide(&self, file: &NewFile) -> bool {
+        let name = file.path.file_name().unwrap_or_default().to_string_lossy();
+        let mut shown =
+            self.files.iter().filter(|it| !it.is_secret).map(|it| &it.text).chain([&self.table]);
+        // A unit can name its file by a pattern, which systemd has filled in.
+        let is_named = shown.any(|text| {
+            text.contains(&*name)
+                || text
+                    .lines()
+                    .any(|line| line.starts_with("EnvironmentFile") && line.contains('%'))
+        });
+        file.is_secret && is_named && !file.path.starts_with("/etc/systemd")
+    }
+
+    /// Shared storage knows users by their numbers, so each one keeps its number if that is free.
+    fn add_accounts(&self, plan: &mut ProvisioningPlan) {
+        let mut add = |list: &str, name: &str, (option, number): (&str, &str), command: &[&str]| {
+            if getent(list, name).is_none() {
+                let number =
+                    [option, number].into_iter().filter(|_| getent(list, number).is_none());
+                plan.changes.push(PlanStep::run(&Vec::from_iter(
+                    command.iter().copied().chain(number).chain(["--", name]),
+                )));
+            }
+        };
+        for group in &self.groups {
+            if let [name, _, number, ..] = group.as_slice() {
+                add("group", name, ("--gid", number), &["groupadd", "--system"]);
+            }
+        }
+        for user in &self.users {
+            if let [name, _, number, group, _, home, shell] = user.as_slice() {
+                add(
+                    "passwd",
+                    name,
+                    ("--uid", number),
+                    &["useradd", "--system", "--gid", group, "--home-dir", home, "--shell", shell],
+                );
+            }
+        }
+    }
+}
+
+/// Reads a small text. The facts are those of the opened file, because its owner could put a link in its place.
+fn read(path: &Path) -> io::Result<(Metadata, String)> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("it is no plain file"));
+    }
+    let (file, mut text) = (File::open(path)?, String::new());
+    let metadata = file.metadata()?;
+    if metadata.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {FILE_BYTES_MAX} bytes")));
+    }
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    Ok((metadata, text))
+}

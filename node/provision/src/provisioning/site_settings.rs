@@ -1,0 +1,136 @@
+//! Change that gives an nginx of this server the table `[site]` of a group.
+
+use std::path::{Path, PathBuf};
+
+use baton_base::id::GroupName;
+use baton_files::access::FileAccess;
+use baton_files::file::replace;
+use baton_host::nginx::custom_directives::has_top_level;
+use baton_host::nginx::site_settings::{NginxHop, SETTINGS_FILE_PREFIX};
+use baton_host::provisioning_records::WrittenSnippets;
+use baton_host::site;
+use baton_host::snippet_files::{self, DOMAIN_UPLOADS, SITE_UPLOADS, local_path, read_snippet};
+use baton_rollout::cluster::document::site::SiteSettings;
+
+use super::change::{PlanStep, delete, indented, path_error, run_command};
+use super::{ProvisionRequest, ProvisioningPlan};
+
+/// Directives of the settings that a block may have only once.
+const UNIQUE_DIRECTIVES: [&str; 7] = [
+    "client_max_body_size",
+    "proxy_read_timeout",
+    "proxy_send_timeout",
+    "fastcgi_read_timeout",
+    "fastcgi_send_timeout",
+    "real_ip_header",
+    "real_ip_recursive",
+];
+
+pub(super) struct SiteSettingsChange {
+    group: GroupName,
+    hop: NginxHop,
+    settings: SiteSettings,
+}
+
+pub(super) fn add_to(
+    plan: &mut ProvisioningPlan,
+    request: &ProvisionRequest,
+) -> Result<(), String> {
+    let Some((settings, hops)) = &request.site else { return Ok(()) };
+    let group = &request.group;
+    settings.check()?;
+    for &hop in hops {
+        let files = hop.outdated_files(group, settings);
+        if files.is_empty() {
+            continue;
+        }
+        check_snippet_conflicts(request, hop, settings)?;
+        if site::php_socket(group).exists()
+            && files.iter().any(|(path, _)| {
+                path.ends_with(format!("{SETTINGS_FILE_PREFIX}fastcgi")) && path.exists()
+            })
+        {
+            plan.notes.push(format!(
+                "PHP keeps a limit that goes until its next start: baton restart -g {group}"
+            ));
+        }
+        let descriptions = files.iter().map(|(path, text)| match text {
+            Some(text) => format!("write {}:{}", path.display(), indented(text)),
+            None => format!("delete {}", path.display()),
+        });
+        plan.changes.push(PlanStep::Settings(
+            SiteSettingsChange { group: group.clone(), hop, settings: settings.clone() },
+            Vec::from_iter(descriptions).join("\n"),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a setting that a person's line would double or override.
+fn check_snippet_conflicts(
+    request: &ProvisionRequest,
+    hop: NginxHop,
+    settings: &SiteSettings,
+) -> Result<(), String> {
+    let (group, lines) = (&request.group, hop.server_directives(settings));
+    let (mut snippets, written) =
+        (snippet_files::read_local(group).0, WrittenSnippets::load(group)?);
+    if let Some(desired) = &request.lines {
+        snippets.retain(|path, text| !written.contains(path, &text.0));
+        snippets.extend(desired.files.0.clone());
+    }
+    for (path, text) in
+        snippets.iter().filter(|(path, _)| path.ends_with(".conf") || path.ends_with(".location"))
+    {
+        let file = local_path(group, path).filter(|file| file.starts_with(hop.directory(group)));
+        let mut directives = UNIQUE_DIRECTIVES.into_iter().filter(|name| lines.contains(name));
+        if let Some((file, directive)) =
+            file.zip(directives.find(|name| has_top_level(&text.0, name)))
+        {
+            return Err(format!(
+                "{} sets {directive} already. Remove that line, or leave the group's setting out",
+                file.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+impl SiteSettingsChange {
+    /// Returns the new texts, in an order in which nginx never finds a directive twice.
+    fn edits(&self) -> Vec<(PathBuf, Option<String>)> {
+        let mut edits = self.hop.outdated_files(&self.group, &self.settings);
+        let preset =
+            if matches!(self.hop, NginxHop::Site { .. }) { SITE_UPLOADS } else { DOMAIN_UPLOADS };
+        let Some(file) = local_path(&self.group, preset.path) else { return edits };
+        match (self.settings.max_upload, read_snippet(&file)) {
+            (Some(_), Some(text)) if text == preset.text => edits.insert(0, (file, None)),
+            (None, None) if snippet_files::is_overridden(&self.group, &preset) => {
+                edits.push((file, Some(preset.text.to_owned())))
+            }
+            _ => {}
+        }
+        edits
+    }
+
+    pub(super) fn apply(&self) -> Result<(), String> {
+        let edits = self.edits();
+        let before =
+            Vec::from_iter(edits.iter().rev().map(|(path, _)| (path.clone(), read_snippet(path))));
+        let put_all = |all: &[(PathBuf, Option<String>)]| {
+            all.iter().try_for_each(|(path, text)| put(path, text.as_deref()))
+        };
+        let tested = put_all(&edits).and_then(|()| run_command(&["nginx", "-t", "-q"]).map(drop));
+        tested.or_else(|reason| {
+            put_all(&before).and(Err(format!("the settings are not kept: {reason}")))
+        })
+    }
+}
+
+fn put(path: &Path, text: Option<&str>) -> Result<(), String> {
+    let Some(text) = text else { return delete(path) };
+    FileAccess::Public
+        .ensure_directory(path.with_file_name(""))
+        .and_then(|()| replace(path, text))
+        .map_err(path_error(path))
+}

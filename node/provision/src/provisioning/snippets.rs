@@ -1,0 +1,319 @@
+//! Change that gives a server the own lines of its group: all files at once, and only if nginx and PHP-FPM take them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_files::access::FileAccess;
+use baton_files::file::replace_private;
+use baton_host::provisioning_records::{WrittenSnippets, hash, store};
+use baton_host::site;
+use baton_host::snippet_files::{
+    self, PRESETS, PresetSnippet, is_preset, local_path, read_snippet,
+};
+use baton_rollout::cluster::settings::snippets::{
+    ConfigSnippets, SNIPPETS_BYTES_MAX, SnippetTarget,
+};
+use serde::{Deserialize, Serialize};
+
+use super::change::{FileOwnership, NewFile, delete, indented, path_error, run_command};
+
+/// Directory with the files that baton has withdrawn, or replaced after a person had changed them.
+pub(super) const BACKUPS: &str = "/var/backups/baton";
+
+/// Lines that one server is to have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DesiredSnippets {
+    /// Hash of all lines of the group.
+    pub hash: String,
+    /// Parts that this server reads. Files of other parts stay.
+    pub parts: BTreeSet<SnippetTarget>,
+    /// Files of these parts.
+    pub files: ConfigSnippets,
+}
+
+/// Change of one file.
+struct FileEdit {
+    path: String,
+    file: PathBuf,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl FileEdit {
+    fn is_for_domain(&self) -> bool {
+        matches!(SnippetTarget::parse_path(&self.path), Some((SnippetTarget::Domain, _)))
+    }
+}
+
+pub(super) struct SnippetsChange {
+    pub(super) group: GroupName,
+    pub(super) desired: DesiredSnippets,
+    /// User of the group's PHP-FPM.
+    pub(super) php_user: String,
+}
+
+impl SnippetsChange {
+    fn edits(&self, written: &WrittenSnippets) -> Vec<FileEdit> {
+        let DesiredSnippets { files, parts, .. } = &self.desired;
+        let paths = files
+            .0
+            .keys()
+            .chain(written.files.keys())
+            .map(String::as_str)
+            .chain(PRESETS.map(|preset| preset.path));
+        let edits = paths.collect_set().into_iter().filter_map(|path| {
+            let place = local_path(&self.group, path).filter(|_| {
+                SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
+            })?;
+            let before = read_snippet(&place);
+            let preset = PRESETS.iter().find(|preset| {
+                preset.path == path
+                    && !is_overridden(preset, files)
+                    && !snippet_files::is_overridden(&self.group, preset)
+            });
+            let after = match (files.0.get(path), &before) {
+                (Some(text), _) => Some(text.0.clone()),
+                (None, Some(existing))
+                    if !written.contains(path, existing)
+                        || (preset.is_some() && is_preset(path, existing)) =>
+                {
+                    return None;
+                }
+                (None, _) => preset
+                    .filter(|_| written.displaced.contains(path))
+                    .map(|preset| preset.text.to_owned()),
+            };
+            (before != after).then(|| FileEdit {
+                path: path.to_owned(),
+                file: place,
+                before,
+                after,
+            })
+        });
+        edits.collect()
+    }
+
+    fn pool_edit(&self) -> Option<FileEdit> {
+        let place = Some(site::pool_file(&self.group))
+            .filter(|_| self.desired.parts.contains(&SnippetTarget::Php))?;
+        let before = std::fs::read_to_string(&place).ok()?;
+        let after =
+            pool_with_include(&self.group, &before, self.desired.files.0.contains_key("php.conf"));
+        (before != after).then(|| FileEdit {
+            path: String::new(),
+            file: place,
+            before: Some(before),
+            after: Some(after),
+        })
+    }
+
+    /// Returns the words for each difference, and whether one of them is about a person's file.
+    pub(super) fn differences(&self) -> Result<(Vec<String>, bool), String> {
+        let written = WrittenSnippets::load(&self.group)?;
+        let edits = self.edits(&written);
+        // Such a file could not come back as it was.
+        let is_unsupported = |edit: &&FileEdit| {
+            edit.file.is_symlink()
+                || edit.before.as_ref().is_some_and(|text| {
+                    text.len() > SNIPPETS_BYTES_MAX || text.contains(char::REPLACEMENT_CHARACTER)
+                })
+        };
+        if let Some(unsupported) = edits.iter().find(is_unsupported) {
+            return Err(format!(
+                "{} is a link, or no short text in UTF-8, and baton replaces no such file. Move it away",
+                unsupported.file.display()
+            ));
+        }
+        let descriptions = edits.iter().map(|FileEdit { path, file: place, before, after }| {
+            let is_modified = before.as_ref().is_some_and(|text| !written.contains(path, text));
+            let backup = if is_modified {
+                format!(", and keep the present one in {BACKUPS}/{}", self.group)
+            } else {
+                String::new()
+            };
+            match after {
+                Some(text) => {
+                    format!("write {}{backup}{}", place.display(), display_text(path, text))
+                }
+                None if before.as_ref().is_some_and(|text| is_preset(path, text)) => {
+                    format!("delete {}", place.display())
+                }
+                None => format!("move {} to {BACKUPS}/{}", place.display(), self.group),
+            }
+        });
+        let pool = self
+            .pool_edit()
+            .map(|edit| format!("update the lines `include` in {}", edit.file.display()));
+        Ok((descriptions.chain(pool).collect(), !edits.is_empty()))
+    }
+
+    /// Whether PHP needs a restart for this change.
+    pub(super) fn changes_php(&self) -> bool {
+        self.desired.parts.contains(&SnippetTarget::Php)
+            && site::php_socket(&self.group).exists()
+            && read_snippet(&snippet_files::php_file(&self.group)).as_ref()
+                != self.desired.files.0.get("php.conf").map(|text| &text.0)
+    }
+
+    pub(super) fn apply(&self) -> Result<(), String> {
+        let (record, mut written) =
+            (WrittenSnippets::path(&self.group), WrittenSnippets::load(&self.group)?);
+        let mut edits = self.edits(&written);
+        for FileEdit { path, file: place, before, after } in &edits {
+            match before {
+                Some(text) if is_preset(path, text) => _ = written.displaced.insert(path.clone()),
+                Some(text) if !written.contains(path, text) || after.is_none() => {
+                    self.back_up(place, text)?
+                }
+                _ => {}
+            }
+            let current = before.iter().filter(|text| written.contains(path, text));
+            let hashes = current.chain(after).map(|text| hash(text)).collect_set();
+            written.files.insert(path.clone(), hashes);
+        }
+        // A file that was here before the group had it goes with the group's lines, too. It may be the person's only one.
+        for (path, text) in &self.desired.files.0 {
+            if let Some(place) =
+                local_path(&self.group, path).filter(|_| !written.contains(path, &text.0))
+            {
+                self.back_up(&place, &text.0)?;
+            }
+            written.files.entry(path.clone()).or_default().insert(hash(&text.0));
+        }
+        store(&record, &written)?;
+        edits.extend(self.pool_edit());
+        // The daemon may reload nginx at any time, so a file that closes a path goes only after its successor is there.
+        edits.sort_by_key(|edit| {
+            (edit.is_for_domain(), edit.after.is_none(), is_configuration(&edit.path))
+        });
+        let rights = Vec::from_iter(edits.iter().map(|edit| {
+            edit.file.metadata().ok().map(|metadata| FileOwnership::from_metadata(&metadata))
+        }));
+        let made = edits
+            .chunk_by(|a, b| a.is_for_domain() == b.is_for_domain())
+            .enumerate()
+            .try_for_each(|(before, part)| {
+                // The daemon adapts one site at a time, and only if nginx takes the other one. The last test judges both.
+                if before > 0 {
+                    let _ = self.test();
+                }
+                part.iter().try_for_each(|edit| self.put(edit, edit.after.as_deref(), None))
+            });
+        let made = made.and_then(|()| self.test());
+        made.or_else(|reason| {
+            edits
+                .iter()
+                .zip(rights)
+                .rev()
+                .try_for_each(|(edit, rights)| self.put(edit, edit.before.as_deref(), rights))?;
+            Err(format!("the lines are not kept: {reason}"))
+        })
+    }
+
+    fn back_up(&self, place: &Path, text: &str) -> Result<(), String> {
+        let directory = Path::new(BACKUPS).join(self.group.as_str());
+        let copy = directory.join(format!(
+            "{}.{:.8}",
+            place.file_name().unwrap_or_default().display(),
+            hash(text)
+        ));
+        let made = FileAccess::Private
+            .ensure_directory(&directory)
+            .and_then(|()| replace_private(&copy, ""));
+        made.and_then(|()| std::fs::copy(place, &copy)).map(drop).map_err(path_error(&copy))
+    }
+
+    fn put(
+        &self,
+        FileEdit { path, file: place, .. }: &FileEdit,
+        text: Option<&str>,
+        earlier: Option<FileOwnership>,
+    ) -> Result<(), String> {
+        let Some(text) = text else { return delete(place) };
+        let reader = match SnippetTarget::parse_path(path) {
+            None => return baton_files::file::replace(place, text).map_err(path_error(place)),
+            Some((SnippetTarget::Php, _)) => self.php_user.as_str(),
+            Some(_) => site::web_user(),
+        };
+        let rights = FileOwnership {
+            group: run_command(&["id", "-gn", "--", reader])?.trim().to_owned(),
+            mode: 0o640,
+            ..FileOwnership::public()
+        };
+        NewFile {
+            path: place.clone(),
+            text: text.to_owned(),
+            rights: earlier.unwrap_or(rights),
+            is_secret: true,
+        }
+        .replace()
+        .map_err(path_error(place))
+    }
+
+    fn test(&self) -> Result<(), String> {
+        let started = Instant::now();
+        while let Err(reason) = run_command(&["nginx", "-t", "-q"]) {
+            // The daemon takes a default out of its files once it sees a person's line for that.
+            if !reason.contains("is duplicate") || started.elapsed() > super::SETTLE_TIMEOUT {
+                return Err(reason);
+            }
+            std::thread::sleep(Duration::from_millis(250));
+        }
+        let Some(program) =
+            site::php_fpm().filter(|_| self.desired.files.0.contains_key("php.conf"))
+        else {
+            return Ok(());
+        };
+        let pool = site::pool_file(&self.group);
+        run_command(&[
+            &*program.to_string_lossy(),
+            "--test",
+            "--force-stderr",
+            "--allow-to-run-as-root",
+            "--fpm-config",
+            &pool.to_string_lossy(),
+        ])
+        .map(drop)
+    }
+}
+
+fn is_configuration(path: &str) -> bool {
+    Path::new(path).extension().is_some_and(|ending| ending == "conf" || ending == "location")
+}
+
+/// Returns what a person sees of a file. One that can have no directive may hold passwords.
+pub fn display_text(path: &str, text: &str) -> String {
+    if is_configuration(path) || text.contains(';') || text.contains("_block") {
+        format!(":{}", indented(text))
+    } else {
+        format!(" ({} bytes, which may be secret)", text.len())
+    }
+}
+
+/// Whether nginx would find the directive of a preset twice in one block.
+fn is_overridden(preset: &PresetSnippet, files: &ConfigSnippets) -> bool {
+    let part = |path| SnippetTarget::parse_path(path).map(|(part, _)| part);
+    let mut beside = files
+        .0
+        .iter()
+        .filter(|(path, _)| part(path) == part(preset.path) && path.ends_with(".conf"));
+    beside.any(|(_, text)| {
+        baton_host::nginx::custom_directives::has_top_level(&text.0, preset.directive)
+    })
+}
+
+/// Of two `php_value` for one setting the first holds, and of other lines the last. So the pool includes a person's file at both ends.
+pub(super) fn pool_with_include(group: &GroupName, pool: &str, includes: bool) -> String {
+    let line = format!("include = \"{}\"\n", snippet_files::php_file(group).display());
+    match (includes, pool.contains(&line)) {
+        (true, false) => format!(
+            "{}\n{line}",
+            pool.replacen("[site]\n", &format!("[site]\n{line}"), 1).trim_end()
+        ),
+        (true, true) => pool.to_owned(),
+        (false, _) => pool.replace(&line, ""),
+    }
+}

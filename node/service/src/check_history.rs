@@ -1,0 +1,56 @@
+//! Ways in which balancers have lately asked for each group. They show whether a balancer can tell the two slots apart.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use baton_base::id::GroupName;
+
+/// Time for which a question counts. The slowest checks of a cloud come every five minutes.
+const CHECK_TTL: Duration = Duration::from_secs(11 * 60);
+
+/// Kind of a question.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CheckKind {
+    /// Health path of the whole server.
+    WholeServer,
+    /// Health path of the first slot.
+    FirstSlot,
+    /// Health path of the second slot.
+    SecondSlot,
+    /// Agent-check of either slot.
+    Agent,
+}
+
+/// Times of the last two questions of each kind. A single one may be a person's.
+#[derive(Debug, Default)]
+pub(crate) struct CheckHistory(BTreeMap<(GroupName, CheckKind), (Option<Instant>, Instant)>);
+
+impl CheckHistory {
+    pub(crate) fn record(&mut self, now: Instant, group: &GroupName, kind: CheckKind) {
+        self.0
+            .entry((group.clone(), kind))
+            .and_modify(|it| *it = (Some(it.1), now))
+            .or_insert((None, now));
+    }
+
+    fn is_repeated(&self, now: Instant, group: &GroupName, kind: CheckKind) -> bool {
+        self.0
+            .get(&(group.clone(), kind))
+            .and_then(|(earlier, _)| *earlier)
+            .is_some_and(|it| now - it < CHECK_TTL)
+    }
+
+    pub(crate) fn checks_second_slot(&self, now: Instant, group: &GroupName) -> bool {
+        self.0
+            .get(&(group.clone(), CheckKind::SecondSlot))
+            .is_some_and(|(_, last)| now - *last < CHECK_TTL)
+            && !self.is_repeated(now, group, CheckKind::Agent)
+    }
+
+    pub(crate) fn checks_only_whole_server(&self, now: Instant, group: &GroupName) -> bool {
+        self.is_repeated(now, group, CheckKind::WholeServer)
+            && ![CheckKind::SecondSlot, CheckKind::Agent]
+                .into_iter()
+                .any(|it| self.is_repeated(now, group, it))
+    }
+}

@@ -1,0 +1,217 @@
+//! First use of a volume: it gets the data that the service's container has at its path so far.
+//!
+//! Without a volume that baton names, a `VOLUME` lies in one without a name, and any other path in the container's own layer. The next
+//! start would leave the first behind, and delete the second.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use tokio::sync::Mutex;
+
+use super::Container;
+use super::inspection::{ContainerInfo, Mount, inspect};
+use super::volumes::Volume;
+use baton_files::access::FileAccess;
+use baton_files::engine::ContainerEngine;
+use baton_host::mounts;
+
+/// Digits of the name that an engine gives to a volume without one.
+const ANONYMOUS_NAME_LEN: usize = 64;
+
+/// A job and a start may come at once, and a second exchange would undo the first.
+static MIGRATION_LOCK: Mutex<()> = Mutex::const_new(());
+
+/// Process for which the volumes are needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VolumeUser {
+    /// The service, whose old container is about to end.
+    Service,
+    /// A task, a job or a command. The old container goes on writing, so no copy can be made yet.
+    Auxiliary,
+}
+
+/// Result of providing the volumes.
+#[derive(Debug, Default)]
+pub(crate) struct VolumeSetup {
+    /// Paths whose data is still in the layer of the service's container. Their volumes must not be used yet.
+    pub(crate) waiting: Vec<PathBuf>,
+    /// Volumes that have got their data just now.
+    pub(crate) filled: Vec<Volume>,
+    /// Volumes with data from an earlier time, at whose paths the service's container has other files.
+    pub(crate) stale: Vec<Volume>,
+}
+
+impl Container {
+    /// Makes the volumes that are missing, with the data of the containers called `existing`.
+    pub(crate) async fn ensure_volumes(
+        &self,
+        existing: &[String],
+        user: VolumeUser,
+    ) -> Result<VolumeSetup, String> {
+        let (engine, mut setup) = (self.config.engine, VolumeSetup::default());
+        if self.volumes.kept.is_empty() {
+            return Ok(setup);
+        }
+        let _guard = MIGRATION_LOCK.lock().await;
+        let existing = inspect(engine, existing).await?;
+        let is_in_use = |volume: &&Volume| {
+            existing.iter().flat_map(ContainerInfo::mounts).any(|it| it.name == volume.name)
+        };
+        for volume in self.volumes.kept.iter().filter(|it| !is_in_use(it)) {
+            let failed = |reason: String| {
+                format!(
+                    "the data at {} cannot be kept in the volume {}: {reason}. The old container still has it. Copy it with {engine} cp to a \
+                     directory of the server, and name that in `volumes` in node.toml",
+                    volume.path.display(),
+                    volume.name
+                )
+            };
+            let volume_dir = ensure_volume_dir(engine, volume).await.map_err(failed)?;
+            let holder = existing.iter().min_by_key(|it| it.state.pid == 0);
+            if volume_dir.read_dir().map_err(|it| failed(it.to_string()))?.next().is_some() {
+                // So it is if an image without this volume has run in between, as after a rollback.
+                let elsewhere = holder.filter(|container| {
+                    user == VolumeUser::Service
+                        && container.mounts().all(|it| it.destination != volume.path)
+                });
+                if let Some(holder) = elsewhere
+                    && holder.has_data(engine, volume).await?
+                {
+                    setup.stale.push(volume.clone());
+                }
+                continue;
+            }
+            let is_filled = match holder.map(|it| (it, it.mount_containing(&volume.path))) {
+                Some((holder, Some(mount)))
+                    if mount.destination == volume.path && mount.is_anonymous() =>
+                {
+                    holder.exchange(mount, &volume_dir).map_err(|it| failed(it.to_string()))?
+                }
+                Some((holder, mount))
+                    if mount.is_some_and(|it| it.destination == volume.path)
+                        || holder.has_data(engine, volume).await? =>
+                {
+                    if user == VolumeUser::Auxiliary {
+                        setup.waiting.push(volume.path.clone());
+                        continue;
+                    }
+                    copy(engine, holder, volume, &volume_dir)
+                        .await
+                        .map(|()| true)
+                        .map_err(failed)?
+                }
+                _ => false,
+            };
+            setup.filled.extend(is_filled.then(|| volume.clone()));
+            // A path that the engine has made for an inner volume belongs to root, too.
+            if volume.is_new_path && volume_dir.metadata().is_ok_and(|it| it.uid() == 0) {
+                // The user of the service is known only inside its container.
+                FileAccess::Shared
+                    .set_on_directory(&volume_dir)
+                    .map_err(|it| failed(it.to_string()))?;
+            }
+        }
+        Ok(setup)
+    }
+}
+
+/// Returns the directory of a volume, which is made if it is missing.
+async fn ensure_volume_dir(
+    engine: ContainerEngine,
+    Volume { name, .. }: &Volume,
+) -> Result<PathBuf, String> {
+    let args = ["volume", "inspect", "--format={{.Mountpoint}}", name];
+    if let Ok(volume_dir) = engine.query(&args).await {
+        return Ok(volume_dir.into());
+    }
+    engine.query(&["volume", "create", name]).await?;
+    engine.query(&args).await.map(PathBuf::from)
+}
+
+impl Mount {
+    fn is_anonymous(&self) -> bool {
+        self.name.len() == ANONYMOUS_NAME_LEN && self.name.bytes().all(|it| it.is_ascii_hexdigit())
+    }
+}
+
+impl ContainerInfo {
+    /// Gives the directory of an unnamed volume to the empty one at `volume_dir`, in one step and without a copy. A mount follows its
+    /// directory, so the container goes on writing to the same files, also beside the next one. Returns whether that was still to do.
+    fn exchange(&self, mount: &Mount, volume_dir: &Path) -> io::Result<bool> {
+        let mounted = mounts::for_process(self.state.pid).unwrap_or_default();
+        let volume = volume_dir.parent().and_then(Path::file_name);
+        if mounted.iter().any(|entry| entry.source.parent().and_then(Path::file_name) == volume) {
+            return Ok(false);
+        }
+        renameat_with(CWD, &mount.source, CWD, volume_dir, RenameFlags::EXCHANGE)?;
+        fs::File::open(volume_dir.parent().unwrap_or(volume_dir))?.sync_all().map(|()| true)
+    }
+
+    /// Returns whether the container has other files at the path of a volume than its image.
+    async fn has_data(
+        &self,
+        engine: ContainerEngine,
+        Volume { path, .. }: &Volume,
+    ) -> Result<bool, String> {
+        if self.mount_containing(path).is_some() {
+            // Only the existence of a path is read here, so a link of the container does no harm.
+            let inside = path.strip_prefix("/").unwrap_or(path);
+            return Ok(Path::new(&format!("/proc/{}/root", self.state.pid))
+                .join(inside)
+                .symlink_metadata()
+                .is_ok());
+        }
+        Ok(self.changes(engine).await?.keys().any(|changed| changed.starts_with(path)))
+    }
+}
+
+/// Copies the files of a container into the empty volume at `volume_dir`, where they appear whole or not at all. The engine reads them, so
+/// that no link leads out of the container.
+async fn copy(
+    engine: ContainerEngine,
+    from: &ContainerInfo,
+    Volume { path, .. }: &Volume,
+    volume_dir: &Path,
+) -> Result<(), String> {
+    let failed = |error: io::Error| error.to_string();
+    let staging = volume_dir.with_file_name("baton-new");
+    let _ = baton_files::remove::tree(&staging); // of a daemon that was killed
+    FileAccess::Private.create_new_directory(&staging).map_err(failed)?;
+    let (archive, pipe) = io::pipe().map_err(failed)?;
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["--extract", "--numeric-owner", "--same-permissions", "--directory"]).arg(&staging);
+    // `podman cp` gives all files to the user of the container. An export keeps their owners, but lacks what is in volumes.
+    let is_in_layer = from
+        .mounts()
+        .all(|mount| !mount.destination.starts_with(path) && !path.starts_with(&mount.destination));
+    let (inside, source) =
+        (path.strip_prefix("/").unwrap_or(path), format!("{}:{}", from.id, path.display()));
+    let (args, top) = match engine == ContainerEngine::Podman && is_in_layer {
+        true => (vec!["export", &from.id], inside),
+        false => (vec!["cp", &source, "-"], Path::new(path.file_name().unwrap_or_default())),
+    };
+    tar.arg("--").arg(top);
+    let running =
+        tar.stdin(archive).stderr(Stdio::piped()).kill_on_drop(true).spawn().map_err(failed)?;
+    drop(tar); // it holds the pipe open
+    let (sent, unpacked) =
+        tokio::join!(engine.stream_archive(&args, pipe.into()), running.wait_with_output());
+    let (unpacked, copied) = (unpacked.map_err(failed)?, staging.join(top));
+    let result = sent.and_then(|()| match copied.symlink_metadata() {
+        _ if !unpacked.status.success() => {
+            Err(String::from_utf8_lossy(&unpacked.stderr).trim().to_owned())
+        }
+        Ok(found) if found.is_dir() => {
+            let synced =
+                fs::File::open(&copied).and_then(|dir| baton_host::kernel::sync_file_system(&dir));
+            synced.and_then(|()| fs::rename(&copied, volume_dir)).map_err(failed)
+        }
+        _ => Err("it is no directory".to_owned()),
+    });
+    let _ = baton_files::remove::tree(&staging);
+    result
+}

@@ -1,0 +1,116 @@
+//! Reasons to refuse a switch. They are looked for before a release starts, too.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::ReleaseId;
+
+use super::dir_ops::DirHandle;
+use super::dir_ops::DirOps as _;
+use super::locked::LockedDirectory;
+use super::{GroupDirectory, LinkMode, NEW, fs_step};
+
+impl GroupDirectory {
+    /// Refuses a release that the directory could not show, or that would hide a mount.
+    pub(crate) fn check(
+        &self,
+        release: ReleaseId,
+        tree: &Path,
+        linking: LinkMode,
+    ) -> io::Result<()> {
+        if self.is_serving(release) {
+            return Ok(());
+        }
+        let locked = self.lock()?;
+        locked.repair()?;
+        locked.check_switch(tree, linking)
+    }
+}
+
+impl LockedDirectory<'_> {
+    pub(super) fn check_switch(&self, tree: &Path, linking: LinkMode) -> io::Result<()> {
+        if let Some(view) = self.current() {
+            // `open` would refuse a mount at the view itself, with less to say.
+            let view = DirHandle::open(&self.views.join(view.name()))?;
+            self.reject_mount(view.mount_points()?.first())?;
+        }
+        if self.directory.is_link() {
+            return Ok(());
+        }
+        let local = self.open_local_files()?;
+        let (mounts, path) = (local.mount_points()?, self.directory.path.display());
+        let is_separate_mount = !local.is_on_same_mount(&self.views)?;
+        if linking == LinkMode::Entries {
+            let moving = self.conflicting_entries(&local, Path::new(""), tree)?;
+            self.reject_mount(
+                mounts.iter().find(|mount| moving.iter().any(|top| mount.starts_with(top))),
+            )?;
+            return match moving.first().filter(|_| is_separate_mount) {
+                Some(file) => Err(io::Error::other(format!(
+                    "the release has {}, too, and the one here cannot be kept beside {path}, which is a file system of its own. Move it away, or name a directory below the mount point in node.toml",
+                    file.display()
+                ))),
+                None => Ok(()),
+            };
+        }
+        if is_separate_mount && !self.path().is_symlink() {
+            return Err(io::Error::other(
+                "is a mount point, and cannot become a link. Name a directory below it in node.toml",
+            ));
+        }
+        let is_persisted = |mount: &Path| {
+            self.directory.persist.iter().any(|persisted| mount.starts_with(persisted))
+        };
+        self.reject_mount(mounts.iter().find(|it| !is_persisted(it) && **it != Path::new("")))?;
+        self.check_exchange()
+    }
+
+    fn reject_mount(&self, mount: Option<&PathBuf>) -> io::Result<()> {
+        let Some(mount) = mount else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "the switch would hide what is mounted at {}. Unmount it, add that path to `persist` in node.toml, and mount it again after the next deployment",
+            self.directory.path.join(mount).display()
+        )))
+    }
+
+    /// Refuses a file system on which the directory cannot become a link in one step.
+    fn check_exchange(&self) -> io::Result<()> {
+        self.views.remove_all(NEW)?;
+        let new = self.views.create_subdir(Path::new(NEW))?;
+        ["a", "b"].iter().try_for_each(|name| fs_step::write(&new.join(name), b""))?;
+        let tried = fs_step::exchange(&new.join("a"), &new.join("b"));
+        self.views.remove_all(NEW)?;
+        tried.map_err(|error| {
+            io::Error::other(format!(
+                "its file system cannot exchange two names in one step ({error}), as is the case with NFS. Name a directory on a local disk in node.toml"
+            ))
+        })
+    }
+
+    /// Returns the entries of `here` in whose places the links to `tree` would come.
+    fn conflicting_entries(
+        &self,
+        here: &DirHandle,
+        parent: &Path,
+        tree: &Path,
+    ) -> io::Result<Vec<PathBuf>> {
+        let (directory, mut found) = (self.directory, Vec::new());
+        for name in here.names()? {
+            let (entry_path, path) = (here.join(&name), parent.join(&name));
+            if directory.is_view_link(&entry_path) || directory.persist.contains(&path) {
+                continue;
+            }
+            if directory.is_parent_of_persisted(&path) || directory.contains_view_link(&entry_path)
+            {
+                if let Ok(inner) = DirHandle::open(&entry_path) {
+                    found.extend(self.conflicting_entries(&inner, &path, tree)?);
+                }
+            } else if tree.join(&path).symlink_metadata().is_ok()
+                && path != Path::new(baton_files::runnable::SERVICE_FILE)
+            {
+                found.push(path);
+            }
+        }
+        Ok(found)
+    }
+}

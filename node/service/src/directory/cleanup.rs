@@ -1,0 +1,296 @@
+//! Views that are out of service: keeps what people have written into them, and then deletes the old ones.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::dir_ops::DirHandle;
+use super::dir_ops::DirOps as _;
+use super::locked::{LOCK, LockedDirectory, NEW_RECORD, Priority, View};
+use super::record::{EntryContent, ViewRecord, read_uncached, record_key, walk};
+use super::switch::{LINKING_MARKER, VIEWS_KEPT};
+use super::user_data::{ArchiveKind, is_same_file};
+use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, database, fs_step};
+use baton_host::nginx::site_rules::FORMER_VIEW;
+use baton_host::store::sibling_tree;
+
+/// Pause before each try to delete old views, in which other work gets the directory, and the number of tries.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const TRIES_MAX: usize = 100;
+
+/// Moment of a switch at which the views are tidied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CleanupPhase {
+    /// The new view may need the room of an old one. Only views that go, or may return to service, are looked at.
+    BeforeSwitch,
+    /// The new view is in service, and a person waits. Edits are kept and named, and nothing is deleted.
+    AfterSwitch,
+    /// Nobody waits any more. Only views that go are looked at.
+    Background,
+}
+
+impl GroupDirectory {
+    /// Deletes the oldest views on a thread of its own. The next switch takes up what a crash leaves.
+    pub(crate) fn delete_old_later(&self, tree: &Path) {
+        let (directory, tree) = (self.clone(), tree.to_owned());
+        std::thread::spawn(move || {
+            let is_done = (0..TRIES_MAX).any(|_| {
+                std::thread::sleep(RETRY_DELAY);
+                directory.delete_old(&tree)
+            });
+            if !is_done {
+                tracing::warn!(
+                    directory = %directory.path.display(),
+                    "the directory is busy, so its oldest copy stays until the next deployment"
+                );
+            }
+        });
+    }
+
+    /// Deletes the oldest views. `tree` is that of any release of the service. Returns false if it has given way to other work.
+    pub(super) fn delete_old(&self, tree: &Path) -> bool {
+        if self.current_release().is_some()
+            && let Ok(locked) = self.lock_with(Priority::Background)
+            && let Some(current) = locked.current()
+        {
+            locked.clean_up(current, tree, CleanupPhase::Background);
+            return locked.check_interrupted().is_ok();
+        }
+        true
+    }
+}
+
+impl LockedDirectory<'_> {
+    /// Keeps the changes in the views that are out of service, and deletes the oldest ones. The last view of the `next` release
+    /// stays, as that may need its files. A failure is only noted: it must not hold up a switch.
+    pub(super) fn clean_up(&self, next: View, tree: &Path, phase: CleanupPhase) {
+        let count = VIEWS_KEPT - usize::from(phase == CleanupPhase::BeforeSwitch);
+        let views = self.list_views().unwrap_or_default();
+        let donor = views.iter().rfind(|it| it.release == next.release);
+        let (mut surplus, mut edited) = (views.len().saturating_sub(count), BTreeSet::new());
+        for view in views.iter().filter(|it| Some(**it) != self.current()) {
+            let should_delete = surplus > 0 && Some(view) != donor;
+            surplus -= usize::from(should_delete);
+            let should_check = match phase {
+                CleanupPhase::BeforeSwitch => should_delete || Some(view) == donor,
+                CleanupPhase::AfterSwitch => true,
+                CleanupPhase::Background => should_delete,
+            };
+            if !should_check {
+                continue;
+            }
+            let swept = self.archive_edits(*view, Some(tree), next.number, &mut edited);
+            let done = swept.and_then(|record| {
+                match record.filter(|_| should_delete && phase != CleanupPhase::AfterSwitch) {
+                    Some(record) => self.delete(*view, &record),
+                    None => Ok(()),
+                }
+            });
+            if self.check_interrupted().is_err() {
+                break;
+            }
+            self.warn_on_error(&format!("the earlier copy {} stays", view.number), done);
+        }
+        self.report_archived(ArchiveKind::Edited, &edited);
+        // While the release in service is shown again, a task of the next one may be using its places.
+        if self.current().is_none_or(|it| it.release != next.release) {
+            self.warn_on_error(
+                "the caches of an earlier release stay",
+                self.delete_writable(Some(next.release)),
+            );
+        }
+    }
+
+    /// Keeps the changes in all views, and deletes them with their directory. `tree` is that of any release of the service.
+    pub(super) fn delete_all(&self, tree: Option<&Path>) -> io::Result<()> {
+        let (number, mut edited) = (self.next_number()?, BTreeSet::new());
+        [CURRENT, FORMER_VIEW, NEW, NEW_RECORD, LINKING_MARKER]
+            .iter()
+            .try_for_each(|name| self.views.remove_all(name))?;
+        for view in self.list_views()? {
+            let swept = self.archive_edits(view, tree, number, &mut edited);
+            let done = swept.and_then(|maybe_record| {
+                maybe_record.map_or(Ok(()), |record| self.delete(view, &record))
+            });
+            self.warn_on_error(&format!("the earlier copy {} stays", view.number), done);
+        }
+        self.report_archived(ArchiveKind::Edited, &edited);
+        self.warn_on_error("the caches of an earlier release stay", self.delete_writable(None));
+        self.views.remove_all(LOCK)?;
+        // Each of the two goes only if it is empty.
+        for path in [&self.directory.views, &self.directory.user_data] {
+            let _ = fs_step::remove_dir(&self.parent.join(path.file_name().unwrap_or_default()));
+        }
+        Ok(())
+    }
+
+    /// Gives each entry of a view that baton has not made a second name in the home. Returns the record with them; `None` if nobody
+    /// can tell what baton has made.
+    fn archive_edits(
+        &self,
+        view: View,
+        tree: Option<&Path>,
+        number: u64,
+        edited: &mut BTreeSet<(PathBuf, PathBuf)>,
+    ) -> io::Result<Option<ViewRecord>> {
+        let top = self.open(view)?;
+        let Some(mut record) = self.record(view).or_else(|| self.rebuild_record(view, tree?))
+        else {
+            tracing::warn!(
+                view = view.name(),
+                "an older baton has made this copy, and its release is gone: delete it by hand"
+            );
+            return Ok(None);
+        };
+        let mut has_changed = false;
+        walk(&top, Path::new(""), &mut |entry_path, path, metadata| {
+            self.check_interrupted()?;
+            let content = self.hashes.content_with_metadata(entry_path, metadata)?;
+            if !self.is_deletable(&record, &path, &content) {
+                // A directory that has become a plain one has the file already.
+                if self.current().is_some()
+                    || !is_same_file(entry_path, &self.directory.path.join(&path))
+                {
+                    let put = |to: &Path| fs_step::hard_link(entry_path, to);
+                    edited.insert((
+                        self.archive(ArchiveKind::Edited, number, &path, put, Some(entry_path))?,
+                        path.clone(),
+                    ));
+                }
+                record.kept.insert(record_key(&path), content);
+                has_changed = true;
+            }
+            Ok(())
+        })?;
+        if has_changed {
+            self.views.sync()?;
+            self.write_record(view, &record)?;
+        }
+        Ok(Some(record))
+    }
+
+    /// Returns the record of a view that an older baton has made, if its release is still in the store.
+    fn rebuild_record(&self, view: View, tree: &Path) -> Option<ViewRecord> {
+        let tree = DirHandle::open(&sibling_tree(tree, view.release)?).ok()?;
+        let mut record = ViewRecord::new(view.name(), self.open(view).ok()?.permissions().ok()?);
+        let mut add = |entry_path: &Path, path: PathBuf, metadata: &Metadata| {
+            record.made.insert(
+                record_key(&path),
+                self.hashes.content_with_metadata(entry_path, metadata)?,
+            );
+            Ok(())
+        };
+        walk(&tree, Path::new(""), &mut add).ok().map(|()| record)
+    }
+
+    fn is_deletable(&self, record: &ViewRecord, path: &Path, content: &EntryContent) -> bool {
+        let local_dirs = || [self.directory.views.join(LOCAL_FILES), self.directory.path.clone()];
+        record.contains(path, content)
+            || local_dirs()
+                .iter()
+                .any(|local_dir| *content == EntryContent::Link(record_key(&local_dir.join(path))))
+    }
+
+    /// Returns whether a view has all files of its release. A deletion may have been interrupted.
+    pub(super) fn is_complete(&self, view: View) -> bool {
+        let top = self.views.join(view.name());
+        let has = |path: &String| top.join(path).symlink_metadata().is_ok();
+        self.record(view).is_none_or(|record| record.made.keys().all(has))
+    }
+
+    fn delete(&self, view: View, record: &ViewRecord) -> io::Result<()> {
+        // With a record, the rest of an interrupted deletion is known to be incomplete.
+        if self.record(view).is_none() {
+            self.write_record(view, record)?;
+        }
+        self.delete_recorded_entries(&self.open(view)?, Path::new(""), record)?;
+        fs_step::remove_dir(&self.views.join(view.name()))?;
+        [view.link_name(), view.record_name()]
+            .iter()
+            .try_for_each(|name| self.views.remove_all(name))
+    }
+
+    fn delete_recorded_entries(
+        &self,
+        here: &DirHandle,
+        parent: &Path,
+        record: &ViewRecord,
+    ) -> io::Result<()> {
+        for entry in here.entries()? {
+            self.check_interrupted()?;
+            let (name, metadata) = (entry.file_name(), entry.metadata()?);
+            let (entry_path, path) = (entry.path(), parent.join(&name));
+            if metadata.is_dir() {
+                self.delete_recorded_entries(&here.open_subdir(Path::new(&name))?, &path, record)?;
+                fs_step::remove_dir(&entry_path)?;
+                continue;
+            }
+            // A cron job may have written since the sweep, so the last name of a file goes only after another look.
+            let content = if metadata.nlink() == 1 {
+                read_uncached(&entry_path)?
+            } else {
+                self.hashes.content_with_metadata(&entry_path, &metadata)?
+            };
+            if self.is_deletable(record, &path, &content) {
+                match metadata.is_file() {
+                    true => self.hashes.cache.unlink(here, name.as_ref(), || here.unlink(&name))?,
+                    false => here.unlink(&name)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes each file that has replaced a link of `persist` in the view in service the kept file. `sed -i` and many editors do that.
+    pub(super) fn absorb_replaced_links(&self, number: u64) {
+        // A database would meet the journal of its predecessor.
+        for persisted in
+            self.directory.outermost_persist_paths().filter(|it| !database::is_database(it))
+        {
+            self.warn_on_error(
+                &format!("{} cannot stay as it is", persisted.display()),
+                self.absorb_replaced_link(persisted, number),
+            );
+        }
+    }
+
+    fn absorb_replaced_link(&self, persisted: &Path, number: u64) -> io::Result<()> {
+        let Some(view) = self.current().filter(|_| self.directory.is_link()) else { return Ok(()) };
+        let (parent, name) =
+            (persisted.parent().unwrap_or(persisted), persisted.file_name().unwrap_or_default());
+        let (Ok(served), Ok(local)) =
+            (self.open(view)?.open_subdir(parent), self.open_local_files()?.open_subdir(parent))
+        else {
+            return Ok(());
+        };
+        let (new, old) = (served.join(name), local.join(name));
+        let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_file());
+        // The release may have the file, if the path is new in `persist`.
+        let was_link =
+            self.record(view).is_none_or(|it| !it.made.contains_key(&record_key(persisted)));
+        if !was_link || !is_file(&new) || !is_file(&old) {
+            return Ok(());
+        }
+        if !is_same_file(&new, &old) {
+            // Both files have a name at every moment.
+            let swap =
+                |to: &Path| fs_step::hard_link(&new, to).and_then(|()| fs_step::exchange(to, &old));
+            let earlier =
+                self.archive(ArchiveKind::Edited, number, persisted, swap, None)?.join(persisted);
+            self.note(format!(
+                "a file had replaced baton's link at {}, and stays in service. The earlier file is now {}",
+                self.directory.path.join(persisted).display(),
+                earlier.display()
+            ));
+        }
+        self.views.remove_all(NEW)?;
+        fs_step::symlink(
+            self.directory.views.join(LOCAL_FILES).join(persisted),
+            &self.views.join(NEW),
+        )?;
+        fs_step::replace(&self.views.join(NEW), &new)
+    }
+}

@@ -1,0 +1,66 @@
+//! Single changes of the file system. Each takes a [step](fault_point) first, at which a test can let it fail.
+
+use baton_files::access::{self, FileAccess};
+use std::fs::{self};
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+#[cfg(test)]
+pub(super) use super::tests::faults::fault_point;
+
+/// Marks a change of the file system.
+#[cfg(not(test))]
+pub(super) fn fault_point() -> io::Result<()> {
+    Ok(())
+}
+
+pub(super) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
+    fault_point().and_then(|()| access::create_directory_with_mode(path, mode))
+}
+
+pub(super) fn symlink(target: impl AsRef<Path>, link: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| std::os::unix::fs::symlink(target, link))
+}
+
+pub(super) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| fs::hard_link(from, to))
+}
+
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| fs::copy(from, to)).map(drop)
+}
+
+pub(super) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fault_point().and_then(|()| FileAccess::Private.write(path, bytes))
+}
+
+/// Renames an entry, and replaces the one at `to`.
+pub(super) fn replace(from: &Path, to: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| fs::rename(from, to))
+}
+
+/// Renames an entry, and fails if `to` exists.
+pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fault_point()?;
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // NFS takes no flags.
+        Err(Errno::INVAL) if to.symlink_metadata().is_err() => fs::rename(from, to),
+        renamed => Ok(renamed?),
+    }
+}
+
+/// Lets two entries change places. No reader finds either path missing meanwhile.
+pub(super) fn exchange(a: &Path, b: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| Ok(renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)?))
+}
+
+pub(super) fn remove_file(path: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| fs::remove_file(path))
+}
+
+pub(super) fn remove_dir(path: &Path) -> io::Result<()> {
+    fault_point().and_then(|()| fs::remove_dir(path))
+}

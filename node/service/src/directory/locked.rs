@@ -1,0 +1,157 @@
+//! A group's directory while baton works on it. Every path begins at an anchor.
+
+use std::fs;
+use std::io;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::ReleaseId;
+
+use super::dir_ops::DirHandle;
+use super::dir_ops::DirOps as _;
+use super::record::{ContentHasher, ViewRecord};
+use super::{CURRENT, GroupDirectory, fs_step};
+use baton_files::access::FileAccess;
+
+/// Name under which a record is written, before it gets its place.
+pub(super) const NEW_RECORD: &str = "new.record";
+
+/// File that is locked during the work. Any user could lock the directory itself, and so hold up a rollback.
+pub(super) const LOCK: &str = "lock";
+
+/// Open directory of a group, with its views.
+pub(super) struct LockedDirectory<'a> {
+    pub(super) directory: &'a GroupDirectory,
+    pub(super) parent: DirHandle,
+    pub(super) views: DirHandle,
+    pub(super) hashes: ContentHasher,
+    priority: Priority,
+    _lock: fs::File,
+}
+
+/// Whether anybody waits for some work on the directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    Foreground,
+    Background,
+}
+
+/// Copy of a release among the views.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct View {
+    pub(super) number: u64,
+    pub(super) release: ReleaseId,
+}
+
+impl View {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (number, release) = name.split_once('-')?;
+        Some(Self { number: number.parse().ok()?, release: release.parse().ok()? })
+    }
+
+    pub(super) fn name(self) -> String {
+        format!("{}-{}", self.number, self.release)
+    }
+
+    pub(super) fn record_name(self) -> String {
+        format!("{}.record", self.number)
+    }
+
+    pub(super) fn record(self, views: &DirHandle) -> Option<ViewRecord> {
+        let bytes = fs::read(views.join(self.record_name())).ok()?;
+        serde_json::from_slice(&bytes).ok().filter(|it: &ViewRecord| it.view == self.name())
+    }
+
+    pub(super) fn link_name(self) -> String {
+        format!("{}.link", self.number)
+    }
+}
+
+impl GroupDirectory {
+    /// Opens the directory, and makes that of the views if necessary. Waits while a task or a command has it open.
+    pub(super) fn lock(&self) -> io::Result<LockedDirectory<'_>> {
+        self.lock_with(Priority::Foreground)
+    }
+
+    /// Like [`Self::lock`]. Work in the background interrupts no other.
+    pub(super) fn lock_with(&self, priority: Priority) -> io::Result<LockedDirectory<'_>> {
+        let parent = DirHandle::open_or_create(self.path.parent().unwrap_or(&self.path))?;
+        let views = parent.protected_subdir(&self.views, 0o755)?;
+        let lock = FileAccess::Private.open_or_create(views.join(LOCK))?;
+        match priority {
+            Priority::Foreground => self.draft.with_priority(|| lock.lock())?,
+            Priority::Background => lock.lock()?,
+        }
+        let hashes = ContentHasher::new(self.draft.hash_cache(&views));
+        Ok(LockedDirectory { directory: self, parent, views, hashes, priority, _lock: lock })
+    }
+}
+
+impl LockedDirectory<'_> {
+    /// Fails if this is work in the background, and other work waits.
+    pub(super) fn check_interrupted(&self) -> io::Result<()> {
+        match self.priority == Priority::Background && self.directory.draft.has_waiters() {
+            true => Err(io::ErrorKind::Interrupted.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the place of the directory itself, which may be a link.
+    pub(super) fn path(&self) -> PathBuf {
+        self.parent.join(self.directory.path.file_name().unwrap_or_default())
+    }
+
+    /// Opens the directory with the server's own files.
+    pub(super) fn open_local_files(&self) -> io::Result<DirHandle> {
+        DirHandle::open_checked(&self.directory.local_files())
+    }
+
+    /// Returns the views, the oldest first.
+    pub(super) fn list_views(&self) -> io::Result<Vec<View>> {
+        let names = self.views.names()?;
+        let mut views: Vec<_> = names.iter().filter_map(|it| View::parse(it.to_str()?)).collect();
+        views.sort();
+        Ok(views)
+    }
+
+    /// Returns the view in service, unless somebody has deleted it.
+    pub(super) fn current(&self) -> Option<View> {
+        let name = fs::read_link(self.views.join(CURRENT)).ok()?;
+        View::parse(name.to_str()?).filter(|it| self.views.join(it.name()).is_dir())
+    }
+
+    /// Returns the number of the next switch.
+    pub(super) fn next_number(&self) -> io::Result<u64> {
+        Ok(self.list_views()?.last().map_or(1, |it| it.number + 1))
+    }
+
+    pub(super) fn open(&self, view: View) -> io::Result<DirHandle> {
+        self.views.open_subdir(Path::new(&view.name()))
+    }
+
+    /// Returns the record of a view. An older baton has written none.
+    pub(super) fn record(&self, view: View) -> Option<ViewRecord> {
+        view.record(&self.views)
+    }
+
+    /// Replaces the record of a view. It names the files of the release, so only the daemon may read it.
+    pub(super) fn write_record(&self, view: View, record: &ViewRecord) -> io::Result<()> {
+        let (new, bytes) = (self.views.join(NEW_RECORD), serde_json::to_vec(record)?);
+        fs_step::fault_point()?;
+        self.views.remove_all(NEW_RECORD)?;
+        let mut file = FileAccess::Private.create_new_file(&new)?;
+        file.write_all(&bytes).and_then(|()| file.sync_all())?;
+        fs_step::replace(&new, &self.views.join(view.record_name()))
+    }
+
+    pub(super) fn note(&self, note: String) {
+        self.directory.notes.add(note);
+    }
+
+    /// Notes the failure of work that a switch can do without.
+    pub(super) fn warn_on_error(&self, what: &str, result: io::Result<()>) {
+        if let Err(error) = result {
+            self.note(format!("{}: {what}: {error}", self.directory.path.display()));
+        }
+    }
+}

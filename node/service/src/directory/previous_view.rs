@@ -1,0 +1,39 @@
+//! Link to the view that a switch replaces. Through it, baton's site serves the files of pages that are still loading.
+
+use std::io;
+
+use baton_host::nginx::site_rules::FORMER_VIEW;
+use baton_rollout::agent::upstream_selection::FILES_LINGER_DURATION;
+
+use super::dir_ops::DirOps as _;
+use super::{GroupDirectory, fs_step};
+
+impl GroupDirectory {
+    /// Makes the link to the view in service. A switch and [`Self::unlink_previous_view_later`] should follow.
+    pub(crate) fn link_previous_view(&self) -> io::Result<()> {
+        let locked = self.lock()?;
+        locked.views.remove_all(FORMER_VIEW)?;
+        locked
+            .current()
+            .map_or(Ok(()), |view| fs_step::symlink(view.name(), &locked.views.join(FORMER_VIEW)))
+    }
+
+    /// Removes the link, also one that a crash has left.
+    pub(crate) fn unlink_previous_view(&self) -> io::Result<()> {
+        match self.views.join(FORMER_VIEW).is_symlink() {
+            true => self.lock()?.views.remove_all(FORMER_VIEW),
+            false => Ok(()),
+        }
+    }
+
+    /// Removes the link after [`FILES_LINGER_DURATION`], on a thread of its own.
+    pub(crate) fn unlink_previous_view_later(&self) {
+        let directory = self.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(FILES_LINGER_DURATION);
+            if let Err(error) = directory.unlink_previous_view() {
+                tracing::warn!(directory = %directory.path.display(), %error, "the site still serves the files of the former release's pages");
+            }
+        });
+    }
+}

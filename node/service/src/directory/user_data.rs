@@ -1,0 +1,338 @@
+//! Home of users' files: the visible directory beside the group's, which holds nothing that baton could make again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::dir_ops::DirHandle;
+use super::dir_ops::DirOps as _;
+use super::locked::LockedDirectory;
+use super::record::{read_uncached, walk};
+use super::{GroupDirectory, LOCAL_FILES, database, fs_step};
+use baton_api::text::list_paths;
+use baton_base::collect::CollectTree as _;
+
+/// Name of the directory with the paths of `persist`, while the group's directory is a link.
+pub(super) const FILES: &str = "files";
+
+/// Numbers that are tried for a file whose place is taken.
+const TRIES_MAX: u64 = 1_000;
+
+/// Reason for which a file is in the home.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ArchiveKind {
+    /// The file has made way for a release.
+    Displaced,
+    /// Somebody has written it into a view.
+    Edited,
+}
+
+impl ArchiveKind {
+    pub(super) fn name(self, number: u64) -> String {
+        match self {
+            Self::Displaced => format!("before-{number}"),
+            Self::Edited => format!("edited-{number}"),
+        }
+    }
+}
+
+/// Paths below the group's directory, each after the directory that keeps it.
+pub(super) type ArchivedFiles = BTreeSet<(PathBuf, PathBuf)>;
+
+pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
+    let inode = |path: &Path| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
+    inode(a).is_some() && inode(a) == inode(b)
+}
+
+/// Returns the numbers of the directories in `location` with files that have made way, the oldest first.
+pub(super) fn displaced_archive_numbers(location: &Path) -> Vec<u64> {
+    let names = fs::read_dir(location).into_iter().flatten().flatten().map(|it| it.file_name());
+    let numbers = names.filter_map(|name| name.to_str()?.strip_prefix("before-")?.parse().ok());
+    numbers.collect_set().into_iter().collect()
+}
+
+impl GroupDirectory {
+    /// Returns whether `link` leads to the paths of `persist` in the home.
+    pub(super) fn is_user_data_link(&self, link: &Path) -> bool {
+        fs::read_link(link).is_ok_and(|target| target == self.user_data.join(FILES))
+    }
+}
+
+impl LockedDirectory<'_> {
+    /// Opens the home, and makes it first if necessary.
+    pub(super) fn open_user_data(&self) -> io::Result<DirHandle> {
+        self.parent.protected_subdir(&self.directory.user_data, 0o755)
+    }
+
+    /// Opens a directory of the home. Only root may look into it, because the limits of the group's directory do not protect it.
+    pub(super) fn open_archive(&self, kind: ArchiveKind, number: u64) -> io::Result<DirHandle> {
+        self.open_user_data()?
+            .protected_subdir(&self.directory.user_data.join(kind.name(number)), 0o700)
+    }
+
+    /// Lets `put` give a file its `path` in the first directory from `number` on in which that is free, and returns the directory.
+    /// Nothing is put if the file at `same` has that place already.
+    pub(super) fn archive(
+        &self,
+        kind: ArchiveKind,
+        number: u64,
+        path: &Path,
+        put: impl Fn(&Path) -> io::Result<()>,
+        same: Option<&Path>,
+    ) -> io::Result<PathBuf> {
+        for number in number..number + TRIES_MAX {
+            let parent =
+                match self.open_archive(kind, number)?.create_subdir(path.parent().unwrap_or(path))
+                {
+                    Err(error) if error.kind() == ErrorKind::NotADirectory => continue,
+                    parent => parent?,
+                };
+            let to = parent.join(path.file_name().unwrap_or_default());
+            match to.symlink_metadata() {
+                Err(_) => put(&to)?,
+                Ok(_) if same.is_some_and(|it| is_same_file(it, &to)) => {}
+                Ok(_) => continue,
+            }
+            return Ok(self.directory.user_data.join(kind.name(number)));
+        }
+        Err(io::Error::other(format!("{} has no free place", self.directory.user_data.display())))
+    }
+
+    /// Moves the entry of `here` that has this `path` below the group's directory into the home.
+    pub(super) fn move_aside(
+        &self,
+        here: &DirHandle,
+        path: &Path,
+        number: u64,
+        moved: &mut ArchivedFiles,
+    ) -> io::Result<()> {
+        let name = Path::new(path.file_name().unwrap_or_default());
+        if here.mount_points()?.iter().any(|it| it.starts_with(name)) {
+            return Err(io::Error::other(format!("{} holds a mount point", path.display())));
+        }
+        let put = |to: &Path| match fs_step::rename(&here.join(name), to) {
+            // overlayfs cannot rename a directory of its lower layer, such as one from the image of the server.
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                self.move_by_copy(here, name, to)
+            }
+            renamed => renamed,
+        };
+        moved.insert((
+            self.archive(ArchiveKind::Displaced, number, path, put, None)?,
+            path.to_owned(),
+        ));
+        Ok(())
+    }
+
+    fn move_by_copy(&self, here: &DirHandle, name: &Path, to: &Path) -> io::Result<()> {
+        let user_data = self.open_user_data()?;
+        let staging = Path::new(".baton-new");
+        user_data.remove_all(staging)?;
+        let private = user_data.protected_subdir(&self.directory.user_data.join(staging), 0o700)?;
+        // `cp` has none of the daemon's open directories.
+        let daemon = Path::new("/proc").join(std::process::id().to_string());
+        let outside = |path: PathBuf| daemon.join(path.strip_prefix("/proc/self").unwrap_or(&path));
+        let paths = [here.join(name), private.join(name)].map(outside);
+        let output = Command::new("cp").arg("-aT").args(paths).output()?;
+        if !output.status.success() {
+            return Err(io::Error::other(
+                String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            ));
+        }
+        let is_copied = |location: &Path, path: PathBuf| match read_uncached(location)?
+            == read_uncached(&private.join(&path))?
+        {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "{} was written while baton copied it",
+                path.display()
+            ))),
+        };
+        match here.open_subdir(name) {
+            Ok(inner) => walk(&inner, name, &mut |location, path, _| is_copied(location, path))?,
+            Err(_) => is_copied(&here.join(name), name.to_owned())?,
+        }
+        fs_step::rename(&private.join(name), to)?;
+        user_data.sync()?;
+        user_data.remove_all(staging)?;
+        here.remove_all(name)
+    }
+
+    /// Names the files that have come into the home.
+    pub(super) fn report_archived(&self, kind: ArchiveKind, archived: &ArchivedFiles) {
+        let mut archives = BTreeMap::<_, Vec<_>>::new();
+        archived.iter().for_each(|(archive_dir, path)| {
+            archives.entry(archive_dir).or_default().push(path.clone())
+        });
+        for (archive_dir, paths) in archives {
+            let (location, archive_dir, paths) =
+                (self.directory.path.display(), archive_dir.display(), list_paths(&paths));
+            self.note(match kind {
+                ArchiveKind::Displaced => format!("these files of {location} have made way for the release, and are kept in {archive_dir}: {paths}"),
+                ArchiveKind::Edited => format!(
+                    "these files were written in {location}, outside of `persist`. They are no longer served, and are kept in {archive_dir}: {paths}"
+                ),
+            });
+        }
+    }
+
+    /// Moves a path that is new in `persist` back into `parent`, if it has made way for a release before. Returns whether it has.
+    pub(super) fn restore_displaced(
+        &self,
+        persisted: &Path,
+        parent: &DirHandle,
+    ) -> io::Result<bool> {
+        let name = persisted.file_name().unwrap_or_default();
+        for number in displaced_archive_numbers(&self.directory.user_data).into_iter().rev() {
+            let archive_dir = self.open_archive(ArchiveKind::Displaced, number)?;
+            let Ok(from) = archive_dir.open_subdir(persisted.parent().unwrap_or(persisted)) else {
+                continue;
+            };
+            if from.join(name).symlink_metadata().is_ok() {
+                // The journal of a database may hold its last writes. It comes first, so that no crash leaves it behind.
+                let names = from.names()?.into_iter().rev();
+                for name in names.filter(|entry| {
+                    entry == name
+                        || (database::is_database(persisted) && database::belongs_to(entry, name))
+                }) {
+                    fs_step::rename(&from.join(&name), &parent.join(&name))?;
+                }
+                let archive_dir =
+                    self.directory.user_data.join(ArchiveKind::Displaced.name(number));
+                self.note(format!(
+                    "{} is back in service, from {}",
+                    persisted.display(),
+                    archive_dir.display()
+                ));
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Moves all users' files out of the directory of the views. The paths of `persist` stay reachable at their old place, which older
+    /// versions of baton and the units of tasks use.
+    pub(super) fn move_to_user_data(&self, number: u64) -> io::Result<()> {
+        for earlier in displaced_archive_numbers(&self.views.path()) {
+            let user_data = self.open_user_data()?;
+            let mut free = (earlier..earlier + TRIES_MAX).map(|it| ArchiveKind::Displaced.name(it));
+            let to =
+                free.find(|it| !user_data.join(it).exists()).ok_or(ErrorKind::AlreadyExists)?;
+            fs_step::rename(
+                &self.views.join(ArchiveKind::Displaced.name(earlier)),
+                &user_data.join(to),
+            )?;
+        }
+        let local = self.views.join(LOCAL_FILES);
+        // A link there is baton's own, or that of a tool which keeps its files itself.
+        if !self.directory.is_link() || local.is_symlink() {
+            return Ok(());
+        }
+        let (mut moved, needed) = (ArchivedFiles::new(), self.persisted_paths_and_targets()?);
+        let stripped = self.archive_unneeded(
+            &DirHandle::open(&local)?,
+            Path::new(""),
+            (&needed, number),
+            &mut moved,
+        );
+        self.report_archived(ArchiveKind::Displaced, &moved);
+        stripped?;
+        let (user_data, files) = (self.open_user_data()?, self.directory.user_data.join(FILES));
+        if !self.directory.is_user_data_link(&user_data.join(FILES)) {
+            fs_step::symlink(&files, &user_data.join(FILES))?;
+        }
+        fs_step::exchange(&local, &user_data.join(FILES))?;
+        user_data.sync()?;
+        self.report_moved(&files);
+        Ok(())
+    }
+
+    fn report_moved(&self, files: &Path) {
+        let GroupDirectory { path, user_data: home, persist, .. } = self.directory;
+        if !persist.is_empty() {
+            self.note(format!(
+                "the paths of `persist` are now in {}, and {} has only links to them. Let your backups follow: they need {}",
+                files.display(),
+                path.display(),
+                home.display()
+            ));
+        }
+        let uses_script_dir = |persisted: &&PathBuf| {
+            let is_script = persisted.extension().is_some_and(|it| it == "php");
+            let is_small = || {
+                DirHandle::metadata_checked(&files.join(persisted))
+                    .is_ok_and(|it| it.is_file() && it.len() < 1 << 20)
+            };
+            let text =
+                (is_script && is_small()).then(|| fs::read_to_string(files.join(persisted)).ok());
+            // WordPress has set ABSPATH before it reads its settings, which then skip that line.
+            let mentions_script_dir = |line: &str| {
+                (line.contains("__DIR__") || line.contains("__FILE__")) && !line.contains("ABSPATH")
+            };
+            text.flatten().is_some_and(|it| it.lines().any(mentions_script_dir))
+        };
+        let scripts = Vec::from_iter(persist.iter().filter(uses_script_dir).cloned());
+        if !scripts.is_empty() {
+            self.note(format!(
+                "in {}, __DIR__ and __FILE__ lead below {}, where the release's files are not",
+                list_paths(&scripts),
+                files.display()
+            ));
+        }
+    }
+
+    /// Returns the paths of `persist`, and the places among the server's own files to which they are links.
+    fn persisted_paths_and_targets(&self) -> io::Result<Vec<PathBuf>> {
+        let (local, persist) = (self.open_local_files()?.real_path()?, &self.directory.persist);
+        let ancestors = persist
+            .iter()
+            .flat_map(|persisted| persisted.ancestors().map(move |it| (it, persisted)));
+        let target = |(ancestor, persisted): (&Path, &PathBuf)| {
+            let real = local.join(ancestor).canonicalize().ok()?;
+            Some(real.strip_prefix(&local).ok()?.join(persisted.strip_prefix(ancestor).ok()?))
+        };
+        Ok(ancestors.filter_map(target).chain(persist.iter().cloned()).collect())
+    }
+
+    /// Moves all that is not `needed` out of the former directory, so that no kept script finds the code of the old site beside it.
+    fn archive_unneeded(
+        &self,
+        here: &DirHandle,
+        parent: &Path,
+        (needed, number): (&[PathBuf], u64),
+        moved: &mut ArchivedFiles,
+    ) -> io::Result<()> {
+        for name in here.names()? {
+            let path = parent.join(&name);
+            let is_needed = |needed_path: &PathBuf| {
+                needed_path.parent() == Some(parent)
+                    && database::belongs_to(&name, needed_path.file_name().unwrap_or_default())
+            };
+            if needed.iter().any(is_needed) {
+                continue;
+            }
+            if !needed.iter().any(|it| it.starts_with(&path)) {
+                self.move_aside(here, &path, number, moved)?;
+            } else if let Ok(inner) = here.open_subdir(Path::new(&name)) {
+                self.archive_unneeded(&inner, &path, (needed, number), moved)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the paths of `persist` from the home back among the views, from where they can take the place of the directory's link.
+    pub(super) fn move_from_user_data(&self) -> io::Result<()> {
+        let (local, files) = (self.views.join(LOCAL_FILES), self.directory.user_data.join(FILES));
+        if self.directory.is_user_data_link(&local) {
+            fs_step::exchange(&local, &self.open_user_data()?.join(FILES))?;
+        }
+        if self.directory.is_user_data_link(&files) {
+            fs_step::remove_file(&self.open_user_data()?.join(FILES))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The directory as a link to the view in service, for releases of files only.
+
+use std::fs;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use super::dir_ops::DirOps as _;
+use super::dir_ops::{DirHandle, DirPermissions, make_directory};
+use super::locked::LockedDirectory;
+use super::record::ViewRecord;
+use super::user_data::FILES;
+use super::{CURRENT, GroupDirectory, LOCAL_FILES, NEW, fs_step};
+
+impl GroupDirectory {
+    /// Puts the server's own files back in the place of the link, if the directory is one.
+    pub(crate) fn undo_link(&self) -> io::Result<()> {
+        if !self.is_link() {
+            return Ok(());
+        }
+        let locked = self.lock()?;
+        locked.repair()?;
+        locked.undo_link()
+    }
+
+    /// Returns the owner and mode that the directory shows.
+    pub(crate) fn permissions(&self) -> Option<DirPermissions> {
+        self.path.metadata().ok().as_ref().map(DirPermissions::from_metadata)
+    }
+
+    /// Lets an owner or mode that a person has given the directory hold for its data, too.
+    pub(crate) fn propagate_permissions(&self) -> io::Result<()> {
+        self.lock()?.propagate_permissions()
+    }
+}
+
+impl LockedDirectory<'_> {
+    /// Mends what a crash or a person has left: makes a directory that is missing, and finds the server's own files again.
+    pub(super) fn repair(&self) -> io::Result<()> {
+        let (directory, local, dir_path) =
+            (self.directory, self.views.join(LOCAL_FILES), self.path());
+        // A crash may have left the link on its way to or from the directory's place.
+        if directory.is_view_link(&local) {
+            fs_step::remove_file(&local)?;
+        }
+        let exists = |path: &Path| path.symlink_metadata().is_ok();
+        let files = directory.user_data.join(FILES);
+        let has_files = files.symlink_metadata().is_ok_and(|it| it.is_dir());
+        if directory.is_user_data_link(&local) && !has_files {
+            fs_step::remove_file(&local)?;
+        }
+        // Somebody has deleted the views, or has restored the home on a new server.
+        if !exists(&local) && (directory.is_link() || has_files) {
+            let _ = fs_step::remove_dir(&dir_path); // only if it is empty
+            if has_files {
+                fs_step::symlink(&files, &local)?
+            } else {
+                make_directory(&local, 0o755)?
+            }
+        }
+        match (exists(&dir_path), exists(&local)) {
+            (false, false) => make_directory(&dir_path, 0o755),
+            (false, true) => fs_step::symlink(directory.views.join(CURRENT), &dir_path),
+            (true, true) if !directory.is_link() => {
+                let local = directory.views.join(LOCAL_FILES);
+                Err(io::Error::other(format!(
+                    "somebody has replaced baton's link. The server's own files are in {}: move one of the two away",
+                    local.canonicalize().unwrap_or(local).display()
+                )))
+            }
+            (true, _) => Ok(()),
+        }
+    }
+
+    /// Puts a link in the place of the directory. No reader finds the path missing meanwhile.
+    pub(super) fn replace_with_link(&self) -> io::Result<()> {
+        if self.directory.is_link() {
+            return Ok(());
+        }
+        let local = self.open_local_files()?;
+        // The link of another tool, such as Capistrano's `current`, must lead to the same files from its new place.
+        if self.path().is_symlink() {
+            self.relink(&self.path(), &local.real_path()?)?;
+        } else {
+            self.directory
+                .outermost_persist_paths()
+                .try_for_each(|persisted| self.make_links_absolute(&local, persisted))?;
+        }
+        self.unlink_entries()?;
+        fs_step::symlink(self.directory.views.join(CURRENT), &self.views.join(LOCAL_FILES))?;
+        fs_step::exchange(&self.views.join(LOCAL_FILES), &self.path()).map_err(|error| match error.kind() {
+            io::ErrorKind::CrossesDevices => io::Error::other(format!(
+                "cannot become a link, because it lies in the image below an overlay file system. Make it anew: mv {0} {0}.new && mv {0}.new {0}",
+                self.directory.path.display()
+            )),
+            _ => error,
+        })
+    }
+
+    /// Replaces a link by one with another target. It keeps its owner, who would otherwise gain a link of root.
+    fn relink(&self, link: &Path, target: &Path) -> io::Result<()> {
+        let DirPermissions { user, group, .. } =
+            DirPermissions::from_metadata(&link.symlink_metadata()?);
+        let new = self.views.join(NEW);
+        self.views.remove_all(NEW)?;
+        fs_step::symlink(target, &new)?;
+        std::os::unix::fs::lchown(&new, Some(user), Some(group))?;
+        fs_step::replace(&new, link)
+    }
+
+    /// Gives a full path to a link on the way to `persisted` that leaves the directory by `..`, which would lead elsewhere from the home.
+    fn make_links_absolute(&self, local: &DirHandle, persisted: &Path) -> io::Result<()> {
+        let top = local.real_path()?;
+        for ancestor in persisted.ancestors() {
+            let (Some(parent), Some(name)) = (ancestor.parent(), ancestor.file_name()) else {
+                continue;
+            };
+            let Ok(here) = local.open_subdir(parent) else { continue };
+            let Ok(target) = fs::read_link(here.join(name)) else { continue };
+            let mut full = PathBuf::new();
+            for part in top.join(parent).join(&target).components() {
+                if part == Component::ParentDir { _ = full.pop() } else { full.push(part) }
+            }
+            if target.is_relative() && !full.starts_with(&top) {
+                self.relink(&here.join(name), &full)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn undo_link(&self) -> io::Result<()> {
+        if !self.directory.is_link() {
+            return Ok(());
+        }
+        self.propagate_permissions()?;
+        self.absorb_replaced_links(self.next_number()?);
+        self.move_from_user_data()?;
+        fs_step::exchange(&self.views.join(LOCAL_FILES), &self.path())?;
+        // The links of the view lead to the place that the own files have just left.
+        [LOCAL_FILES, CURRENT].iter().try_for_each(|link| self.views.remove_all(link))?;
+        self.views.sync()
+    }
+
+    /// Passes a change of the view's owner or mode on to the server's own files. `chmod` of the directory reaches only the view.
+    pub(super) fn propagate_permissions(&self) -> io::Result<()> {
+        let Some(view) = self.current().filter(|_| self.directory.is_link()) else { return Ok(()) };
+        let (local, now, record) =
+            (self.open_local_files()?, self.open(view)?.permissions()?, self.record(view));
+        let before = record.as_ref().map_or(local.permissions()?.read_only(), |it| it.limits);
+        if now == before {
+            return Ok(());
+        }
+        // The view was made without the owner's right to write, and `chown` or `chmod o=` does not mean to take that from the data.
+        local.set_permissions(DirPermissions {
+            mode: now.mode | (local.permissions()?.mode & 0o200),
+            ..now
+        })?;
+        record.map_or(Ok(()), |old_record| {
+            self.write_record(view, &ViewRecord { limits: now, ..old_record })
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! Lines that a service does not get as their author probably meant them, which is as libraries for `.env` read them.
+
+use super::parser::{
+    EnvEntry, EnvValue, is_valid_name, looks_like_name, parse_entries, without_export,
+};
+use baton_files::text_file::is_escaped_byte;
+
+/// Program that reads the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EnvFileConsumer {
+    /// systemd's `EnvironmentFile`.
+    Systemd,
+    /// Docker's `--env-file`.
+    Docker,
+    /// podman's `--env-file`.
+    Podman,
+}
+
+/// Peculiarity of a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LintKind {
+    /// `export` or a byte order mark, which baton removes.
+    Prefix,
+    NotUtf8,
+    SpaceInName,
+    InvalidName,
+    NoAssignment,
+    InlineComment,
+    Backslash,
+    LineContinuation,
+    OpenQuote,
+    TextAfterQuote,
+    EscapedNewline,
+    VariableReference,
+    Quotes,
+    SurroundingSpaces,
+}
+
+/// Odd line. It holds no part of a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lint {
+    pub line: usize,
+    /// Name of the variable, unless the line may be a part of a key.
+    pub name: Option<String>,
+    pub kind: LintKind,
+}
+
+impl LintKind {
+    /// Whether the reader refuses the whole file, so that the service cannot start.
+    pub fn is_fatal(self, consumer: EnvFileConsumer) -> bool {
+        matches!(self, Self::NotUtf8 | Self::SpaceInName) && consumer != EnvFileConsumer::Podman
+    }
+
+    /// Says what the reader makes of the line, and how to write it instead.
+    pub fn describe(self, consumer: EnvFileConsumer) -> String {
+        let name = match consumer {
+            EnvFileConsumer::Systemd => "systemd",
+            EnvFileConsumer::Docker => "Docker",
+            EnvFileConsumer::Podman => "podman",
+        };
+        let or_quote = if consumer == EnvFileConsumer::Systemd {
+            ", or put the value in single quotes"
+        } else {
+            ""
+        };
+        let start = if self.is_fatal(consumer) { ", so the service cannot start" } else { "" };
+        match self {
+            Self::Prefix => format!(
+                "begins with `export` or a byte order mark, which {name} does not know. It counts from the next deployment or `baton restart` on"
+            ),
+            Self::NotUtf8 => format!("is not in UTF-8{start}. Save the file in that encoding"),
+            Self::SpaceInName => format!(
+                "has a space before any =, or is part of a value of several lines{start}. {name} reads only lines NAME=value"
+            ),
+            Self::InvalidName => format!(
+                "is dropped: {name} takes only names of letters, digits and _, with no digit first"
+            ),
+            Self::NoAssignment => "sets nothing, because it has no =".to_owned(),
+            Self::InlineComment => format!(
+                "has a comment, which {name} takes for a part of the value. Give it a line of its own{or_quote}"
+            ),
+            Self::Backslash => format!(
+                "has a backslash, which {name} drops. To keep it, put the value in single quotes"
+            ),
+            Self::LineContinuation => format!(
+                "ends with a backslash, so {name} takes the next line for a part of the value. Put the value in single quotes"
+            ),
+            Self::OpenQuote => format!(
+                "has a quote that never ends, so {name} takes all further lines for its value"
+            ),
+            Self::TextAfterQuote => format!(
+                "has text after its closing quote, which {name} adds to the value. Is a quote missing?"
+            ),
+            Self::EscapedNewline => format!(
+                "has \\n, which {name} does not turn into a line break. Write a real one{or_quote}"
+            ),
+            Self::VariableReference => format!(
+                "refers to a variable with $, which {name} does not replace. Write the whole value{or_quote}"
+            ),
+            Self::Quotes => {
+                format!("is in quotes, which {name} takes for a part of the value. Remove them")
+            }
+            Self::SurroundingSpaces => format!("has spaces around its value, which {name} keeps"),
+        }
+    }
+}
+
+/// Returns the odd lines of a file, each with its worst oddities.
+pub fn lint_file(text: &str, consumer: EnvFileConsumer) -> Vec<Lint> {
+    let odd = |line, name: &str, value: &str, kinds: [Option<LintKind>; 2]| {
+        // The last line of a key in Base64 looks like a name with an empty value.
+        let is_shown = looks_like_name(name)
+            && name.len() <= 128
+            && !value.trim_matches(['=', '"', '\'', ' ']).is_empty();
+        let name = is_shown.then(|| name.to_owned());
+        kinds.into_iter().flatten().map(move |kind| Lint { line, name: name.clone(), kind })
+    };
+    if consumer == EnvFileConsumer::Systemd {
+        let of_entry = |entry: &EnvEntry<'_>| {
+            let prefix = (entry.has_prefix && entry.value.is_some() && is_valid_name(entry.name))
+                .then_some(LintKind::Prefix);
+            let written = entry.value.as_ref().map_or("", |it| it.raw);
+            odd(entry.line, entry.name, written, [prefix, lint_for_systemd(entry)])
+        };
+        return parse_entries(text).iter().flat_map(of_entry).collect();
+    }
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim_start));
+    let of_line = |(line, whole): (usize, &str)| {
+        let text = without_export(whole);
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        odd(
+            line,
+            name.trim(),
+            value,
+            [(text != whole).then_some(LintKind::Prefix), lint_for_engines(text)],
+        )
+    };
+    lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')).flat_map(of_line).collect()
+}
+
+fn lint_for_systemd(EnvEntry { name, value, .. }: &EnvEntry<'_>) -> Option<LintKind> {
+    let Some(EnvValue { raw: written, unquoted_tail: plain, has_open_quote: is_open, text }) =
+        value
+    else {
+        return Some(LintKind::NoAssignment);
+    };
+    let quoted = written.strip_suffix(plain).unwrap_or_default().trim_start();
+    let in_double_quotes =
+        if quoted.starts_with('"') { quoted.replace("\\\\", "") } else { String::new() };
+    let begins_with_comment = plain.starts_with('#') && plain != written;
+    first_match([
+        (name.contains(is_escaped_byte) || text.contains(is_escaped_byte), LintKind::NotUtf8),
+        (!is_valid_name(name), LintKind::InvalidName),
+        (*is_open, LintKind::OpenQuote),
+        (begins_with_comment || has_comment(plain), LintKind::InlineComment),
+        (!quoted.is_empty() && !plain.is_empty(), LintKind::TextAfterQuote),
+        (plain.contains("\\\n"), LintKind::LineContinuation),
+        (plain.contains('\\'), LintKind::Backslash),
+        (in_double_quotes.contains("\\n"), LintKind::EscapedNewline),
+        (
+            has_reference(plain) || has_reference(&in_double_quotes.replace("\\$", "")),
+            LintKind::VariableReference,
+        ),
+    ])
+}
+
+fn lint_for_engines(line: &str) -> Option<LintKind> {
+    let (name, value) = line.split_once('=').unwrap_or((line, ""));
+    first_match([
+        (line.contains(is_escaped_byte), LintKind::NotUtf8),
+        (name.is_empty() || name.contains([' ', '\t']), LintKind::SpaceInName),
+        (name == line, LintKind::NoAssignment),
+        (value.trim_start().starts_with(['"', '\'']), LintKind::Quotes),
+        (has_comment(value), LintKind::InlineComment),
+        // An engine has no way to write a `$` that is clearly meant as it is, so only the form with braces counts.
+        (value.contains("${"), LintKind::VariableReference),
+        (value != value.trim(), LintKind::SurroundingSpaces),
+    ])
+}
+
+fn first_match<const N: usize>(rules: [(bool, LintKind); N]) -> Option<LintKind> {
+    rules.into_iter().find_map(|(applies, kind)| applies.then_some(kind))
+}
+
+fn has_comment(text: &str) -> bool {
+    text.contains(" #") || text.contains("\t#")
+}
+
+fn has_reference(text: &str) -> bool {
+    let begins_name =
+        |character: char| character.is_ascii_alphabetic() || matches!(character, '_' | '{');
+    text.split('$').skip(1).any(|rest| rest.starts_with(begins_name))
+}

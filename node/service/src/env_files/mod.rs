@@ -1,0 +1,121 @@
+//! Files with the variables of a service: `env_file`, and the output of `env_command`.
+//!
+//! * `entries`: their syntax; `oddities`: lines that are probably meant otherwise
+//! * `dotenv`: the files that `baton env import` reads
+
+pub mod dotenv;
+mod lint;
+mod parser;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::Path;
+
+pub use lint::EnvFileConsumer;
+use lint::{Lint, LintKind, lint_file};
+pub use parser::{SED_FOR_ENGINES, SED_FOR_SYSTEMD, interpretations, is_valid_name, parse_entries};
+
+use baton_api::health::{VariablesProblem, VariablesSeverity};
+use baton_files::text_file;
+
+/// Largest file in bytes. By default, the kernel gives a process at most twice as much.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Problems of one file that are named, and lines of one problem.
+const LISTED_MAX: usize = 20;
+
+/// Whether systemd would drop a line of the file that baton can mend.
+pub(crate) fn has_prefixes(file: &Path) -> bool {
+    let is_dropped = |it: &Lint| it.kind == LintKind::Prefix;
+    read(file).is_ok_and(|text| lint_file(&text, EnvFileConsumer::Systemd).iter().any(is_dropped))
+}
+
+/// Returns the names that a file sets.
+pub(crate) fn names_in(file: &Path) -> Vec<String> {
+    let text = read(file).unwrap_or_default();
+    parse_entries(&text)
+        .into_iter()
+        .filter(|it| it.value.is_some())
+        .map(|it| it.name.to_owned())
+        .collect()
+}
+
+/// File whose problems are to be named.
+pub struct EnvFile<'a> {
+    pub(crate) path: &'a Path,
+    /// Name for people.
+    pub(crate) title: &'a str,
+    pub(crate) consumer: EnvFileConsumer,
+    /// Whether the service gets the lines with `export` already.
+    pub(crate) strips_exports: bool,
+}
+
+impl EnvFile<'_> {
+    /// Returns the problems, the worst first. They have the names of variables, and no value.
+    pub(crate) fn problems(&self) -> Vec<VariablesProblem> {
+        let Self { title, consumer: reader, .. } = *self;
+        let text = match read(self.path) {
+            Ok(text) => text,
+            Err(error) => {
+                // A hook may still write the file.
+                return vec![VariablesProblem {
+                    gravity: VariablesSeverity::Lost,
+                    text: format!("{title} cannot be read: {error}"),
+                }];
+            }
+        };
+        let (prefixed, others): (Vec<_>, Vec<_>) =
+            lint_file(&text, reader).into_iter().partition(|it| it.kind == LintKind::Prefix);
+        let location = |odd_line: &Lint| {
+            format!(
+                "line {}{}",
+                odd_line.line,
+                odd_line.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default()
+            )
+        };
+        let problem = |odd_line: &Lint| {
+            let gravity = match odd_line.kind {
+                oddity if oddity.is_fatal(reader) => VariablesSeverity::Fatal,
+                LintKind::InvalidName => VariablesSeverity::Lost,
+                _ => VariablesSeverity::Unclear,
+            };
+            VariablesProblem {
+                gravity,
+                text: format!("{title}, {} {}", location(odd_line), odd_line.kind.describe(reader)),
+            }
+        };
+        let mut problems: Vec<_> = others.iter().map(problem).collect();
+        problems.sort_by_key(|it| it.gravity);
+        if problems.len() > LISTED_MAX {
+            let text =
+                format!("{title} has {} more such lines", problems.drain(LISTED_MAX..).len());
+            problems.push(VariablesProblem { gravity: VariablesSeverity::Unclear, text });
+        }
+        if !prefixed.is_empty() && !self.strips_exports {
+            let locations =
+                Vec::from_iter(prefixed.iter().take(LISTED_MAX).map(location)).join(", ");
+            let more = prefixed
+                .len()
+                .checked_sub(LISTED_MAX)
+                .filter(|it| *it > 0)
+                .map(|it| format!(" and {it} more"));
+            let each = if prefixed.len() > 1 { ": each" } else { "" };
+            let text = format!(
+                "{title}, {locations}{}{each} {}",
+                more.unwrap_or_default(),
+                LintKind::Prefix.describe(reader)
+            );
+            problems.push(VariablesProblem { gravity: VariablesSeverity::Unclear, text });
+        }
+        problems
+    }
+}
+
+fn read(file: &Path) -> io::Result<String> {
+    // Opening a pipe would block, and take the values from the service.
+    if !file.metadata()?.is_file() {
+        return Ok(String::new());
+    }
+    text_file::read(file, FILE_BYTES_MAX)
+}

@@ -1,0 +1,149 @@
+//! Lines `NAME=value`, as systemd reads them for `EnvironmentFile=` (systemd.exec(5)). A value may have several lines.
+
+/// Arguments with which `sed` removes a byte order mark and each `export` from such a file, and changes no value. The pattern takes
+/// whole assignments, so that it skips the further lines of a value.
+pub const SED_FOR_SYSTEMD: [&str; 2] = [
+    "-zE",
+    r#"s/^\xEF\xBB\xBF//;s/(^|\n)[ \t]*(export[ \t]+)?([A-Za-z0-9_.:-]+[ \t]*=([ \t]*('[^']*'|"([^"\\]|\\.)*"))*([^\n\\]|\\.)*)/\1\3/g"#,
+];
+
+/// Arguments that do the same for a container engine, which reads line by line. Docker also refuses a comment that is not in UTF-8.
+pub const SED_FOR_ENGINES: [&str; 2] =
+    ["-E", r"1s/^\xEF\xBB\xBF//;/^[ \t]*#/d;s/^[ \t]*export[ \t]+//"];
+
+const BLANKS: [char; 2] = [' ', '\t'];
+const LINE_ENDS: [char; 2] = ['\n', '\r'];
+
+/// Line that is neither empty nor a comment, with the further lines of its value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct EnvEntry<'a> {
+    /// Number of its first line.
+    pub line: usize,
+    /// Text before `=`, without `export`.
+    pub name: &'a str,
+    /// Whether `export` or a byte order mark stands before the name, for which systemd would drop the line.
+    pub has_prefix: bool,
+    /// Part after `=`; `None` if the line has no such sign.
+    pub value: Option<EnvValue<'a>>,
+}
+
+/// Value of an [`EnvEntry`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct EnvValue<'a> {
+    /// All text after `=`.
+    pub raw: &'a str,
+    /// End of that text, from the first character outside of quotes on. Quotes mean nothing there.
+    pub unquoted_tail: &'a str,
+    /// Whether a quote is still open at the end of the file.
+    pub has_open_quote: bool,
+    /// Text that the service gets.
+    pub text: String,
+}
+
+/// Returns the entries of a file.
+pub fn parse_entries(text: &str) -> Vec<EnvEntry<'_>> {
+    let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let (has_mark, mut line, mut found) = (rest.len() < text.len(), 1, Vec::new());
+    while !rest.is_empty() {
+        let start = rest.trim_start_matches(BLANKS);
+        let is_comment = start.starts_with(['#', ';']);
+        let end = start
+            .find(|character| LINE_ENDS.contains(&character) || (character == '=' && !is_comment));
+        let (key, after) = start.split_at(end.unwrap_or(start.len()));
+        let value = after.strip_prefix('=').map(parse_value);
+        let after =
+            after.get(value.as_ref().map_or(0, |it| it.raw.len() + 1)..).unwrap_or_default();
+        if !is_comment && (!key.is_empty() || value.is_some()) {
+            let name = without_export(key.trim_end_matches(BLANKS));
+            let has_prefix = name != key.trim_end_matches(BLANKS) || (has_mark && line == 1);
+            found.push(EnvEntry { line, name, has_prefix, value });
+        }
+        let (done, next) = rest.split_at(rest.len() - after.len().saturating_sub(1));
+        (line, rest) = (line + done.matches('\n').count(), next);
+    }
+    found
+}
+
+/// Returns a text without the word `export` at its beginning.
+pub fn without_export(text: &str) -> &str {
+    let rest = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS));
+    rest.map_or(text, |rest| rest.trim_start_matches(BLANKS))
+}
+
+/// Whether systemd passes a variable of this name on.
+pub fn is_valid_name(name: &str) -> bool {
+    let is_letter = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    name.starts_with(|it: char| !it.is_ascii_digit()) && name.chars().all(is_letter)
+}
+
+/// Whether a text could be meant as the name of a variable.
+pub fn looks_like_name(name: &str) -> bool {
+    let is_letter =
+        |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '.' | ':');
+    !name.is_empty() && name.chars().all(is_letter)
+}
+
+/// Reads the value at the beginning of a text.
+fn parse_value(rest: &str) -> EnvValue<'_> {
+    let (mut text, mut quote, mut plain_from) = (String::new(), None, None);
+    let (mut chars, mut end, mut kept) = (rest.char_indices(), rest.len(), 0);
+    while let Some((at, character)) = chars.next() {
+        match (quote, character) {
+            (None, '\n' | '\r') => {
+                end = at;
+                break;
+            }
+            (None, ' ' | '\t') => {
+                text.extend(plain_from.map(|_| character));
+                continue;
+            }
+            (None, '"' | '\'') if plain_from.is_none() => quote = Some(character),
+            (Some(open), _) if character == open => quote = None,
+            (None, '\\') => {
+                plain_from.get_or_insert(at);
+                text.extend(
+                    chars.next().map(|(_, next)| next).filter(|it| !LINE_ENDS.contains(it)),
+                );
+            }
+            (Some('"'), '\\') => match chars.next() {
+                Some((_, '\n')) | None => {}
+                Some((_, next @ ('"' | '\\' | '`' | '$'))) => text.push(next),
+                Some((_, next)) => text.extend([character, next]),
+            },
+            (None, _) => {
+                plain_from.get_or_insert(at);
+                text.push(character);
+            }
+            (Some(_), _) => text.push(character),
+        }
+        kept = text.len();
+    }
+    text.truncate(kept);
+    let (raw, _) = rest.split_at(end);
+    EnvValue {
+        raw,
+        unquoted_tail: raw.split_at(plain_from.unwrap_or(end)).1,
+        has_open_quote: quote.is_some(),
+        text,
+    }
+}
+
+/// Returns the name and the value of each assignment, once for each way in which systemd, an engine or a library may read it.
+pub fn interpretations(text: &str) -> Vec<(String, String)> {
+    let named = parse_entries(text).into_iter().filter(|entry| looks_like_name(entry.name));
+    let mut found: Vec<_> =
+        named.filter_map(|entry| Some((entry.name.to_owned(), entry.value?.text))).collect();
+    for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
+        let name = without_export(name.trim_start_matches('\u{feff}').trim());
+        let without_comment = value.split(" #").next().unwrap_or(value);
+        let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
+        let forms = [value.to_owned(), unquoted(value), unquoted(without_comment)];
+        found.extend(
+            forms
+                .into_iter()
+                .filter(|_| looks_like_name(name))
+                .map(|value| (name.to_owned(), value)),
+        );
+    }
+    found
+}

@@ -1,0 +1,247 @@
+//! Facts about this server that decide whether a release can run here. A plan asks each server for them, before any stops.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::GroupName;
+use baton_base::level::Level;
+use baton_rollout::slot::Slot;
+use baton_spec::service::ServiceSpec;
+use serde::{Deserialize, Serialize};
+
+use super::container::volumes;
+use super::env_files::{EnvFile, EnvFileConsumer, is_valid_name};
+use super::requirements::{detection, missing::supported_architectures};
+use super::settings_support::{LocalGroupSettings, ReleaseFeatures};
+use super::systemd::environment::{FILE_COPY_EXTENSION, OUTPUT_COPY_EXTENSION, last_output_path};
+use super::systemd::{self, drop_in, unit_file};
+use baton_api::health::{VariablesProblem, VariablesSeverity};
+use baton_api::requirements::ReleaseRequirements;
+use baton_api::text::list_paths;
+use baton_files::engine::ContainerEngine;
+use baton_files::image;
+use baton_files::paths::current_link;
+use baton_host::config::{Config, GroupConfig};
+
+/// Facts about one group on one server.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PreflightFacts {
+    /// Faults in the files of variables.
+    pub variables: Vec<VariablesProblem>,
+    /// Facts that decide over the group's settings; `None` from an older daemon.
+    pub own: Option<LocalGroupSettings>,
+    /// Places outside of `persist` that hold data of the service.
+    pub data: Vec<PathBuf>,
+    /// Kinds of images that run here. Empty if that is not known.
+    processors: Vec<String>,
+    /// Whether the variables of a release pass through systemd.
+    has_written_unit: bool,
+    /// Reason why the engine of the group runs no release.
+    engine_obstacle: Option<String>,
+    /// Paths of the group's `persist` to which the server has not consented.
+    unkept: Vec<PathBuf>,
+    /// Paths of the group's `persist`, if the server runs images.
+    kept_in_containers: Vec<PathBuf>,
+    /// Places in a container at which the server mounts something.
+    mounted: Vec<PathBuf>,
+}
+
+/// Demands of a release on its servers.
+#[derive(Debug, Default)]
+pub struct PreflightRequirements {
+    architecture: Option<String>,
+    /// Variable whose name systemd would drop.
+    invalid_variable: Option<String>,
+    /// Whether the release is an image; `None` if that is not known.
+    is_image: Option<bool>,
+    /// Settings that the release can use; `None` if that is not known.
+    pub features: Option<ReleaseFeatures>,
+    /// Each `VOLUME` of the image.
+    pub volumes: Vec<PathBuf>,
+    /// Things that each server is asked for.
+    pub host_requirements: ReleaseRequirements,
+    /// Whether the group returns to the release, which nothing may hold up.
+    pub is_rollback: bool,
+}
+
+impl PreflightRequirements {
+    /// Returns the demands of the release with these files. Blocks.
+    pub fn for_release(spec: &ServiceSpec, tree: &Path) -> Self {
+        if let Some(container) = &spec.container {
+            let mut volumes =
+                Vec::from_iter(image::ImageSettings::load(tree).unwrap_or_default().volumes());
+            volumes.retain(|volume| {
+                !volumes::mount_points_in_args(&container.arguments).contains(volume)
+            });
+            return Self {
+                architecture: image::cpu_architecture(tree),
+                is_image: Some(true),
+                features: Some(ReleaseFeatures::from_spec(spec)),
+                volumes,
+                ..Self::default()
+            };
+        }
+        let mut names =
+            [&spec.run].into_iter().chain(spec.workers.values()).flat_map(|run| run.env.keys());
+        Self {
+            invalid_variable: names.find(|name| !is_valid_name(name)).cloned(),
+            is_image: Some(false),
+            host_requirements: detection::for_release(spec, tree),
+            features: Some(ReleaseFeatures::from_spec(spec)),
+            ..Self::default()
+        }
+    }
+}
+
+impl PreflightFacts {
+    /// Returns the faults in the files of a group's variables. Blocks.
+    pub fn env_file_problems(config: &Config, group: &GroupName) -> Vec<VariablesProblem> {
+        let is_new = !current_link(&config.data_dir, group).exists();
+        config
+            .groups
+            .get(group)
+            .map(|settings| check_env_files(settings, is_new))
+            .unwrap_or_default()
+    }
+
+    /// Looks at this server. Blocks.
+    pub fn detect(config: &Config, group: &GroupName) -> Self {
+        let settings = config.groups.get(group);
+        Self {
+            variables: Self::env_file_problems(config, group),
+            own: settings.map(|group_config| {
+                LocalGroupSettings::detect(group, group_config, config.sources.display_keys(group))
+            }),
+            processors: supported_architectures(),
+            data: settings
+                .map(|settings| super::user_data::outside_persist(group, settings))
+                .unwrap_or_default(),
+            unkept: settings.map(GroupConfig::ignored_persist_paths).unwrap_or_default(),
+            kept_in_containers: settings
+                .filter(|it| it.container.is_some())
+                .map(|it| it.group_persist.clone())
+                .unwrap_or_default(),
+            mounted: settings
+                .and_then(|it| it.container.as_ref())
+                .map(volumes::configured_mount_points)
+                .unwrap_or_default(),
+            engine_obstacle: settings.and_then(|it| it.container.as_ref()?.engine.blocker()),
+            has_written_unit: systemd::runs_this_process()
+                && !settings.is_some_and(|it| it.unit.is_adopted()),
+        }
+    }
+
+    /// Describes the data that a person expects to outlast a release, and that this server would not keep.
+    pub fn data_loss_warning(
+        &self,
+        requirements: &PreflightRequirements,
+        group: &str,
+        level: Level,
+    ) -> Option<String> {
+        let volumes = requirements.volumes.iter().filter(|it| !self.mounted.contains(it));
+        let in_containers = Vec::from_iter(volumes.chain(&self.kept_in_containers).cloned());
+        let files = Vec::from_iter(
+            self.kept_in_containers.iter().filter(|it| volumes::looks_like_file(it)).cloned(),
+        );
+        if !self.unkept.is_empty() {
+            Some(format!(
+                "persist has no effect for {}, because node.toml there has a `directory` of its own. To consent, add these paths to `persist` \
+                 under [groups.{group}] in that file, and run there: baton config reload",
+                list_paths(&self.unkept)
+            ))
+        } else if requirements.is_image == Some(false) && !self.kept_in_containers.is_empty() {
+            Some(format!(
+                "persist keeps {} only for images, because node.toml there has [groups.{group}.container], and this release is no image",
+                list_paths(&self.kept_in_containers)
+            ))
+        } else if level >= Level::FIFTH && requirements.is_image.is_none() && !files.is_empty() {
+            Some(format!(
+                "a container keeps only directories, and {} counts as a file unless the image has such a directory. Each start would \
+                 lose it, so move that data into a path of persist without an ending",
+                list_paths(&files)
+            ))
+        } else {
+            (level < Level::FIFTH && !in_containers.is_empty()).then(|| {
+                format!(
+                    "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: baton level raise",
+                    list_paths(&in_containers)
+                )
+            })
+        }
+    }
+
+    /// Returns why a release would fail here.
+    pub fn blocker(&self, requirements: &PreflightRequirements) -> Option<String> {
+        if let Some((image, own)) = requirements.architecture.as_ref().zip(self.processors.first())
+            && !self.processors.contains(image)
+        {
+            return Some(format!(
+                "the image is for {image}, and the CPU is {own}. Build it with --platform linux/{own}"
+            ));
+        }
+        if requirements.features.as_ref().is_some_and(|it| !it.is_files)
+            && self.own.as_ref().is_some_and(LocalGroupSettings::is_site)
+        {
+            return Some(
+                "nginx has the group's port, to serve releases with [files], and this one has a process. Give it a group of its own".to_owned(),
+            );
+        }
+        if let Some(name) = requirements.invalid_variable.as_ref().filter(|_| self.has_written_unit)
+        {
+            return Some(format!(
+                "systemd would drop the variable {} of baton.toml. Use a name of letters, digits and _, with no digit first. Spring, for \
+                 example, reads SERVER_PORT as server.port, and .NET reads A__B as A:B",
+                name.escape_debug()
+            ));
+        }
+        let fatal = self.variables.iter().find(|it| it.gravity == VariablesSeverity::Fatal);
+        self.engine_obstacle.clone().or_else(|| fatal.map(|it| it.text.clone()))
+    }
+}
+
+fn check_env_files(group: &GroupConfig, is_new: bool) -> Vec<VariablesProblem> {
+    let reader = match group.container.as_ref().map(|it| it.engine) {
+        None => EnvFileConsumer::Systemd,
+        Some(ContainerEngine::Docker) => EnvFileConsumer::Docker,
+        Some(ContainerEngine::Podman) => EnvFileConsumer::Podman,
+    };
+    let units = Slot::BOTH.map(|slot| group.slot_unit(slot));
+    let written = units
+        .iter()
+        .map(|unit| if unit.is_adopted() { drop_in::path(unit) } else { unit_file::path(unit) });
+    let written: String = written.filter_map(|file| fs::read_to_string(file).ok()).collect();
+    // A group of files has no unit for its service.
+    let is_fixed = |copy| written.contains(copy) || (written.is_empty() && !is_new);
+    let mut problems = Vec::new();
+    if let Some(path) = &group.unit.environment.file {
+        problems.extend(
+            EnvFile {
+                path,
+                title: &path.to_string_lossy(),
+                consumer: reader,
+                strips_exports: is_fixed(FILE_COPY_EXTENSION),
+            }
+            .problems(),
+        );
+    }
+    let outputs =
+        units.iter().filter(|unit| !unit.environment.command.is_empty()).map(last_output_path);
+    if let Some(path) = &outputs
+        .max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok())
+        .filter(|file| file.exists())
+    {
+        let source = EnvFile {
+            path,
+            title: "the last output of env_command",
+            consumer: reader,
+            strips_exports: is_fixed(OUTPUT_COPY_EXTENSION),
+        };
+        // Its next output may be right, and only a start would show that.
+        problems.extend(source.problems().into_iter().map(|problem| VariablesProblem {
+            gravity: problem.gravity.max(VariablesSeverity::Lost),
+            ..problem
+        }));
+    }
+    problems
+}

@@ -1,0 +1,335 @@
+//! Preparation of a server for a release: its user, the paths of `persist`, and the group's directory.
+
+use std::io;
+use std::os::unix::fs::lchown;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::{GroupName, ReleaseId};
+use baton_rollout::slot::Slot;
+
+use super::directory::{GroupDirectory, LinkMode, persist};
+use super::home::HOMES_DIR;
+use super::kind::StartMethod;
+use super::launch::{Launch, Launcher, slot_link};
+use baton_files::access::FileAccess;
+use baton_host::config::{GroupConfig, UnitOrigin};
+use baton_host::store::Placeholder;
+use baton_host::user::{self, Owner};
+
+/// Other groups of this server that use the same files.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PathOverlaps {
+    /// Group whose directory a release of this one would cover: it is the same, or below it.
+    covered: Option<GroupName>,
+    /// Groups whose releases would cover the directory of this one.
+    covering: Vec<(GroupName, GroupDirectory)>,
+    /// Groups whose `persist` has a path in common with this one, each with that path.
+    persist: Vec<(GroupName, PathBuf)>,
+}
+
+impl PathOverlaps {
+    /// Compares the settings of a group with those of the `others`.
+    pub(crate) fn new<'a>(
+        config: &GroupConfig,
+        others: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>,
+    ) -> Self {
+        let paths = |group: &GroupConfig| {
+            Vec::from_iter(group.unit.persist.iter().map(|kept| group.unit.directory.join(kept)))
+        };
+        let mut sharing = Self::default();
+        for (name, other) in others {
+            if config.unit.covers(&other.unit) {
+                sharing.covered = Some(name.clone());
+            }
+            if other.unit.covers(&config.unit) {
+                let directory = GroupDirectory::new(&other.unit.directory, &other.unit.persist);
+                sharing.covering.push((name.clone(), directory));
+            }
+            let overlaps = |path: &Path| {
+                paths(other)
+                    .iter()
+                    .any(|other_path| other_path.starts_with(path) || path.starts_with(other_path))
+            };
+            let common = paths(config).into_iter().find(|path| overlaps(path));
+            sharing.persist.extend(common.map(|path| (name.clone(), path)));
+        }
+        sharing
+    }
+}
+
+impl Launcher {
+    pub(crate) fn directory(&self) -> GroupDirectory {
+        GroupDirectory::new(&self.config.unit.directory, &self.config.unit.persist)
+            .with_notes(&self.notes)
+            .with_draft(&self.draft)
+    }
+
+    /// Returns the directory, ready to show a release.
+    pub(crate) fn directory_for(&self, launch: &Launch) -> GroupDirectory {
+        let manifest = self.store.manifest(launch.release).ok();
+        self.directory().with_assets(&launch.spec.assets).with_manifest(manifest)
+    }
+
+    /// Returns the user of the units that baton writes; `None` if it writes none.
+    pub(crate) fn user(&self) -> Option<String> {
+        (self.kind.start_method() == StartMethod::GeneratedUnit).then(|| {
+            match &self.config.unit.origin {
+                UnitOrigin::Generated { user: Some(user) } => user.clone(),
+                _ => user::service_user(self.group.as_str()),
+            }
+        })
+    }
+
+    /// Returns the home directory that baton gives to that user. Its own users have none, and `www-data` does not own its one.
+    pub(crate) fn home(&self) -> Option<PathBuf> {
+        self.user()
+            .filter(|user| self.config.converted.is_none() && !user::owns_home(user))
+            .map(|user| Path::new(HOMES_DIR).join(user))
+    }
+
+    fn has_directory(&self) -> bool {
+        self.config.unit.directory != self.store.current_link(self.group.as_str())
+    }
+
+    pub(crate) fn has_run(&self, group: &GroupName) -> bool {
+        let of_slots = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
+        of_slots
+            .iter()
+            .chain([&group.to_string()])
+            .any(|link| self.store.current_link(link).exists())
+    }
+
+    /// Refuses a release that does not fit the settings of this server. Must be called before the group's link points at it.
+    ///
+    /// A group that begins with this release gets a directory that shows its releases. One that has run here before keeps its
+    /// directory as it is if that has files, also if it shares it with another group.
+    pub(crate) fn validate_and_claim(&self, launch: &Launch) -> Result<(), String> {
+        self.check_kind(launch)?;
+        if self.kind.start_method() == StartMethod::DropIn && !launch.spec.once.is_empty() {
+            return Err(format!(
+                "a worker with once needs units that baton writes: baton group convert {}",
+                self.group
+            ));
+        }
+        launch.container.as_ref().and_then(|it| it.config.engine.blocker()).map_or(Ok(()), Err)?;
+        self.check_writable(launch)?;
+        let (directory, is_new) = (self.directory(), !self.has_run(&self.group));
+        if is_new && self.kind.start_method() != StartMethod::DropIn {
+            self.check_overlaps()?;
+        }
+        let can_show =
+            self.kind.start_method() == StartMethod::GeneratedUnit && launch.container.is_none();
+        let is_free = is_new || (directory.is_empty() && self.sharing.covering.is_empty());
+        if can_show && is_free && self.has_directory() && self.sharing.covered.is_none() {
+            directory.create_views_dir().map_err(directory.error_context())?;
+        }
+        if !launch.kind.has_process() || self.shows_releases(launch) {
+            directory
+                .check(launch.release, &launch.tree, linking(launch))
+                .map_err(directory.error_context())?;
+        }
+        Ok(())
+    }
+
+    fn check_overlaps(&self) -> Result<(), String> {
+        if let Some((other, path)) = self.sharing.persist.iter().find(|(it, _)| self.has_run(it)) {
+            return Err(format!(
+                "{} is in `persist` of the group {other}, too. Give each group a directory of its own in node.toml. To share the \
+                 path on purpose, make it a link in one of them",
+                path.display()
+            ));
+        }
+        let mut covering = self.sharing.covering.iter();
+        if let Some((other, _)) = covering.find(|(other, it)| self.has_run(other) && it.has_views())
+        {
+            return Err(format!(
+                "{} is among the files of the group {other}. Give each group a directory of its own in node.toml",
+                self.config.unit.directory.display()
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_kind(&self, launch: &Launch) -> Result<(), String> {
+        let (group, config) = (&self.group, &self.config);
+        if launch.kind.has_process() {
+            return match self.kind.start_method() {
+                StartMethod::Shim if !config.unit.persist.is_empty() => {
+                    Err("`persist` for a process needs a daemon that systemd has started: systemctl start baton".to_owned())
+                }
+                _ => Ok(()),
+            };
+        }
+        let directory = self.directory();
+        let is_persist_missing =
+            config.unit.persist.iter().any(|kept| !directory.has_persisted(kept));
+        let remedy = match (&config.unit.origin, &self.sharing.covered) {
+            (UnitOrigin::Adopted, _) => {
+                format!("names a unit. End that first: baton unadopt -g {group}")
+            }
+            _ if !self.has_directory() => format!(
+                "needs the directory that the web server reads, such as directory = \"/var/www/shop\". Or let baton set up nginx: \
+                 baton group create {group} --kind static, or php"
+            ),
+            _ if config.second.is_some() => {
+                "has a second_port, which files do not need: remove it".to_owned()
+            }
+            (_, Some(other)) if !directory.is_link() => {
+                format!("has a directory that holds that of {other}: choose another one")
+            }
+            (UnitOrigin::Generated { user: None }, _)
+                if is_persist_missing && self.user().is_some() =>
+            {
+                format!(
+                    "needs the user who writes the paths of `persist`, such as user = \"www-data\". Or let baton set up nginx: \
+                     baton group create {group} --kind static, or php"
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "the release has [files], and [groups.{group}] in this server's node.toml {remedy}"
+        ))
+    }
+
+    /// Makes the user with its home, and the paths of `persist` that the server lacks. An adopted unit has both already. Blocks.
+    pub(crate) fn provision(&self, launch: &Launch) -> Result<(), String> {
+        let user = self.user();
+        let failed = |error| format!("the user {}: {error}", user.as_deref().unwrap_or_default());
+        if let (Some(user), UnitOrigin::Generated { user: None }) =
+            (&user, &self.config.unit.origin)
+        {
+            user::ensure(user).map_err(failed)?;
+        }
+        let owner = user.as_deref().map(Owner::from_name).transpose().map_err(failed)?;
+        let manifest = self.store.manifest(launch.release).map_err(|it| it.to_string())?;
+        persist::create_missing(&self.directory(), &launch.tree, &manifest, owner)?;
+        if let Some((home, owner)) = self.home().zip(owner) {
+            make_home(&home, owner).map_err(|error| format!("{}: {error}", home.display()))?;
+        }
+        self.provision_writable(launch, user.as_deref())?;
+        user.map_or(Ok(()), |user| self.chown_private_files(launch, &user))
+    }
+
+    /// Gives each database a directory of its own, and returns those that a process has open. Blocks.
+    pub(crate) fn separate_databases(&self) -> Result<Vec<PathBuf>, String> {
+        self.directory().separate_databases(self.user().and_then(|it| Owner::from_name(&it).ok()))
+    }
+
+    /// Returns the tree that a unit mounts for a release. The first call for a release blocks.
+    pub(crate) fn mountable_tree(&self, launch: &Launch) -> Result<PathBuf, String> {
+        if launch.container.is_some() {
+            return Ok(launch.tree.clone());
+        }
+        let mut places = persist::mount_points(&self.directory())?;
+        places.extend(
+            self.writable_paths(launch).into_iter().map(|path| (path, Placeholder::Directory)),
+        );
+        self.store.mountable_tree(launch.release, &self.group, &places).map_err(|it| it.to_string())
+    }
+
+    /// Points a link of the store at the tree that a unit mounts for a release. Blocks.
+    pub(crate) fn link_mountable(&self, link: &str, release: ReleaseId) -> Result<(), String> {
+        let tree = self.mountable_tree(&self.load(release)?)?;
+        self.store.set_current_in(link, release, &tree).map_err(|it| it.to_string())
+    }
+
+    /// Gives the files of a release that not everybody may read to the service's user. Blocks.
+    pub(crate) fn chown_private_files(&self, launch: &Launch, user: &str) -> Result<(), String> {
+        match user {
+            "" | "root" => Ok(()),
+            user => {
+                self.store.set_owner(launch.release, &self.group, user).map_err(|it| it.to_string())
+            }
+        }
+    }
+
+    /// Lets the directory of an adopted service show `release` and all later ones, if the server asks for that. `own` is the
+    /// release that the directory holds. Blocks.
+    pub(crate) fn take_over(
+        &self,
+        release: ReleaseId,
+        own: Option<ReleaseId>,
+    ) -> Result<(), String> {
+        let directory = self.directory();
+        if !self.config.show_release || self.sharing.covered.is_some() || directory.is_taken_over()
+        {
+            return Ok(());
+        }
+        if !directory.can_have_views() {
+            let path_text = self.config.unit.directory.display();
+            return Err(format!(
+                "{path_text} is on another file system than its parent, and cannot show a release: remove show_release from node.toml"
+            ));
+        }
+        // With two slots, the process from before the adoption still needs its files.
+        let own = own.filter(|_| self.config.second.is_none()).and_then(|it| self.load(it).ok());
+        let new = self.load(release)?;
+        let change = own.as_ref().map(|own| (own.tree.as_path(), new.tree.as_path()));
+        directory.take_over(change).map_err(directory.error_context())
+    }
+
+    /// Returns the work that shows a release at the group's directory, if that shows releases. Without `force`, a view of the same
+    /// release stays, and the work only completes what a crash may have interrupted.
+    pub(crate) fn show_release_task(
+        &self,
+        launch: &Launch,
+        force: bool,
+    ) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
+        let (directory, release, tree) =
+            (self.directory_for(launch), launch.release, launch.tree.clone());
+        let linking = linking(launch);
+        self.shows_releases(launch).then_some(move || {
+            let shown = match force || !directory.is_serving(release) {
+                true => directory
+                    .publish(release, &tree, linking)
+                    .map(|()| directory.delete_old_later(&tree)),
+                false => directory.ensure_links(linking),
+            };
+            shown.map_err(directory.error_context())
+        })
+    }
+
+    /// Makes the tree that a unit mounts for a release that is to start soon, and drafts its view if the group's directory shows releases. Blocks.
+    pub(crate) fn copy_ahead(&self, release: ReleaseId) -> Result<(), String> {
+        let launch = self.load(release)?;
+        if self.kind.start_method() != StartMethod::Shim
+            && (launch.kind.has_process() || !launch.spec.tasks.is_empty())
+        {
+            // This fails for a new path of `persist`, which only the start provides. The start also reports any other error.
+            let _ = self.mountable_tree(&launch);
+        }
+        if !self.shows_releases(&launch) {
+            return Ok(());
+        }
+        self.directory_for(&launch)
+            .prepare_draft(release, &launch.tree, linking(&launch))
+            .map_err(self.directory().error_context())
+    }
+
+    fn shows_releases(&self, launch: &Launch) -> bool {
+        let directory = self.directory();
+        let is_ours = match self.kind.start_method() {
+            // A slot without a link runs from the directory itself, which must stay as it is until another slot gets the users.
+            StartMethod::DropIn => {
+                self.config.show_release
+                    && directory.is_taken_over()
+                    && (self.store.current_link(&self.link()).exists()
+                        || directory.current_release().is_some())
+            }
+            StartMethod::Shim | StartMethod::GeneratedUnit => launch.container.is_none(),
+        };
+        is_ours && directory.has_views()
+    }
+}
+
+fn linking(launch: &Launch) -> LinkMode {
+    if launch.kind.has_process() { LinkMode::Entries } else { LinkMode::Whole }
+}
+
+fn make_home(home: &Path, owner: Owner) -> io::Result<()> {
+    FileAccess::Private.ensure_directory(home)?;
+    FileAccess::Public.set_on_directory(Path::new(HOMES_DIR))?;
+    FileAccess::Private.set_on_directory(home)?;
+    lchown(home, Some(owner.user), Some(owner.group))
+}

@@ -1,0 +1,268 @@
+//! Needs of a release that this server does not meet. Any member may ask, so this reads only the system's lists, and runs only
+//! programs of a fixed list, without rights.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_base::collect::CollectTree as _;
+use baton_spec::runtime::{RuntimeTool, is_package_name};
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+use super::SYSTEM_PATH;
+use baton_api::requirements::{Necessity, ReleaseRequirements};
+
+/// Processors as the kernel and qemu call them, and the images that each runs. The first is its own kind.
+const ARCHITECTURES: [(&str, &[&str]); 7] = [
+    ("x86_64", &["amd64", "386"]),
+    ("aarch64", &["arm64", "arm"]),
+    ("armv7l", &["arm"]),
+    ("arm", &["arm"]),
+    ("riscv64", &["riscv64"]),
+    ("ppc64le", &["ppc64le"]),
+    ("s390x", &["s390x"]),
+];
+
+/// Directory with a file for each emulator that the kernel uses.
+const EMULATORS: &str = "/proc/sys/fs/binfmt_misc";
+
+/// Programs with Debian's packages for them. Any other one is taken for the name of its package.
+const PACKAGES: [(&str, &str); 20] = [
+    ("node", "nodejs"),
+    ("npm", "npm"),
+    ("npx", "npm"),
+    ("pnpm", ""),
+    ("yarn", ""),
+    ("python3", "python3"),
+    ("python", "python-is-python3"),
+    ("uv", ""),
+    ("poetry", "python3-poetry"),
+    ("ruby", "ruby"),
+    ("bundle", "bundler"),
+    ("java", "default-jre-headless"),
+    ("mvn", "maven"),
+    ("gradle", "gradle"),
+    ("go", "golang-go"),
+    ("php", "php-cli"),
+    ("composer", "composer"),
+    ("cargo", "cargo"),
+    ("hugo", "hugo"),
+    ("make", "make"),
+];
+
+/// Runtimes of the system whose versions are compared.
+const VERSIONED_RUNTIMES: [&str; 5] = ["node", "python3", "ruby", "java", "php"];
+
+/// Time for a program to answer.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// User and group that own nothing.
+const NOBODY: u32 = 65534;
+
+/// Names of one kind that are looked for.
+const NAMES_MAX: usize = 200;
+
+/// List of dpkg, and directories in which the loader looks without its cache.
+const DPKG_STATUS: &str = "/var/lib/dpkg/status";
+const LIBRARY_DIRS: [&str; 4] = ["/lib", "/usr/lib", "/lib64", "/usr/lib64"];
+
+/// Answer of one server.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequirementsReport {
+    /// Things without which the release cannot run, with the way to get them.
+    pub certain: Option<String>,
+    /// Things that it may need.
+    pub doubts: Vec<String>,
+    /// First two numbers of the version of each runtime that the release takes from the system.
+    pub versions: BTreeMap<String, String>,
+}
+
+/// Returns whether a program is a runtime or a tool, which no build makes.
+pub(super) fn is_well_known(program: &str) -> bool {
+    PACKAGES.iter().any(|(it, _)| *it == program)
+}
+
+/// Returns the kinds of programs that run here, the server's own first. Empty if that is not known.
+pub fn supported_architectures() -> Vec<String> {
+    let uname = rustix::system::uname();
+    let own = ARCHITECTURES.iter().find(|(name, _)| name.as_bytes() == uname.machine().to_bytes());
+    let is_emulated = |(name, _): &&(&str, _)| {
+        own.is_some() && Path::new(EMULATORS).join(format!("qemu-{name}")).exists()
+    };
+    let all = own.into_iter().chain(ARCHITECTURES.iter().filter(is_emulated));
+    all.flat_map(|(_, images)| images.iter().map(ToString::to_string)).collect()
+}
+
+fn find_executable(program: &str) -> Option<PathBuf> {
+    // Without systemd, a service gets the daemon's own.
+    let own = std::env::var_os("PATH").unwrap_or_default();
+    let directories = SYSTEM_PATH.map(PathBuf::from).into_iter().chain(std::env::split_paths(&own));
+    directories.map(|it| it.join(program)).find(|it| it.is_absolute() && it.is_file())
+}
+
+async fn run_unprivileged(program: &str, argument: &str) -> Option<String> {
+    let mut command = Command::new(find_executable(program)?);
+    command.arg(argument).env_clear().current_dir("/").kill_on_drop(true);
+    if rustix::process::geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the first two numbers of the first version in a text. Node.js changes only with the first.
+fn parse_version(program: &str, text: &str) -> Option<String> {
+    let version =
+        text.split(|it: char| !it.is_ascii_digit() && it != '.').find(|it| it.contains('.'))?;
+    Some(
+        Vec::from_iter(version.split('.').take(if matches!(program, "node" | "java") {
+            1
+        } else {
+            2
+        }))
+        .join("."),
+    )
+}
+
+/// Returns the names of the installed packages in the list of dpkg, and those that they provide.
+pub(super) fn installed_packages(list: &str) -> BTreeSet<&str> {
+    let present = list.split("\n\n").filter(|paragraph| {
+        paragraph.lines().any(|line| line.starts_with("Status: ") && line.ends_with(" installed"))
+    });
+    let names = present
+        .flat_map(str::lines)
+        .filter_map(|line| line.strip_prefix("Package: ").or(line.strip_prefix("Provides: ")));
+    names.flat_map(|it| it.split(',')).filter_map(|it| it.split_whitespace().next()).collect_set()
+}
+
+/// Returns the package that Debian's policy names for a library: libpq5 for libpq.so.5.
+pub(super) fn package_of(library: &str) -> String {
+    let (name, number) =
+        library.split_once(".so.").unwrap_or((library.trim_end_matches(".so"), ""));
+    let dash =
+        if name.ends_with(|it: char| it.is_ascii_digit()) && !number.is_empty() { "-" } else { "" };
+    format!("{name}{dash}{number}").to_lowercase().replace('_', "-")
+}
+
+/// Thing that is missing.
+struct MissingItem {
+    name: String,
+    package: String,
+    need: Necessity,
+}
+
+fn describe(verb: &str, items: &[&MissingItem]) -> Option<String> {
+    let names =
+        Vec::from_iter(items.iter().map(|it| it.name.escape_debug().to_string())).join(", ");
+    let packages =
+        items.iter().map(|it| it.package.as_str()).filter(|it| is_package_name(it)).collect_set();
+    let tools = items
+        .iter()
+        .filter_map(|it| RuntimeTool::for_executable(&it.name))
+        .map(RuntimeTool::name)
+        .collect_set();
+    let install = (!packages.is_empty()).then(|| {
+        let packages = Vec::from_iter(packages).join(" ");
+        match find_executable("apt-get") {
+            Some(_) => format!(". To install: sudo apt install {packages}"),
+            None => format!(". Install what Debian calls {packages}"),
+        }
+    });
+    let own = (!tools.is_empty()).then(|| {
+        format!(
+            ". baton can also bring {}: see [runtime] in baton config example baton.toml",
+            Vec::from_iter(tools).join(", ")
+        )
+    });
+    (!items.is_empty()).then(|| {
+        format!("{verb} {names}{}{}", install.unwrap_or_default(), own.unwrap_or_default())
+    })
+}
+
+impl RequirementsReport {
+    /// Compares this server with the needs of a `subject`, such as "the release".
+    pub async fn check(subject: &str, requirements: &ReleaseRequirements) -> Self {
+        let (mut items, mut found) = (Vec::new(), Self::default());
+        for (program, need) in requirements.programs.iter().take(NAMES_MAX) {
+            let name = program.rsplit('/').next().unwrap_or_default();
+            if program.contains('/')
+                && !SYSTEM_PATH.iter().any(|it| *program == format!("{it}/{name}"))
+            {
+                continue;
+            }
+            if find_executable(program).is_none() {
+                let package = PACKAGES
+                    .iter()
+                    .find(|(it, _)| *it == name)
+                    .map_or(name, |(_, it)| it)
+                    .to_owned();
+                items.push(MissingItem { name: program.clone(), package, need: *need });
+            } else if VERSIONED_RUNTIMES.contains(&name) && !found.versions.contains_key(name) {
+                let version = run_unprivileged(program, "--version")
+                    .await
+                    .and_then(|it| parse_version(name, &it));
+                found.versions.extend(version.map(|it| (name.to_owned(), it)));
+            }
+        }
+        // Without glibc's list, nothing is known about libraries.
+        if !requirements.libraries.is_empty()
+            && let Some(list) = run_unprivileged("ldconfig", "-p").await
+        {
+            let known = list.lines().filter_map(|it| it.split_whitespace().next()).collect_set();
+            let is_here = |name: &str| {
+                known.contains(name)
+                    || name.contains('/')
+                    || LIBRARY_DIRS.iter().any(|it| Path::new(it).join(name).exists())
+            };
+            let missing =
+                requirements.libraries.iter().take(NAMES_MAX).filter(|(name, _)| !is_here(name));
+            items.extend(missing.map(|(name, need)| MissingItem {
+                name: name.clone(),
+                package: package_of(name),
+                need: *need,
+            }));
+        }
+        if !requirements.packages.is_empty() {
+            let list = tokio::fs::read(DPKG_STATUS).await.unwrap_or_default();
+            let (list, listed) =
+                (String::from_utf8_lossy(&list), requirements.packages.iter().take(NAMES_MAX));
+            // Other systems have other names.
+            let (present, need) = (
+                installed_packages(&list),
+                if list.trim().is_empty() { Necessity::Likely } else { Necessity::Certain },
+            );
+            items.extend(listed.filter(|it| !present.contains(it.as_str())).map(|package| {
+                MissingItem { name: package.clone(), package: package.clone(), need }
+            }));
+        }
+        if let Some(required) = requirements.glibc {
+            let own = run_unprivileged("getconf", "GNU_LIBC_VERSION").await.and_then(|text| {
+                parse_version("glibc", &text)?.strip_prefix("2.")?.parse::<u32>().ok()
+            });
+            found.doubts.extend(own.filter(|it| *it < required).map(|own| {
+                format!(
+                    "{subject} has a program for glibc 2.{required}, and this system has 2.{own}"
+                )
+            }));
+        }
+        let (certain, likely): (Vec<_>, Vec<_>) =
+            items.iter().partition(|it| it.need == Necessity::Certain);
+        found.doubts.extend(describe(&format!("{subject} may need"), &likely));
+        let own = supported_architectures();
+        let other =
+            requirements.processor.as_ref().zip(own.first()).filter(|(it, _)| !own.contains(it));
+        let other = other.map(|(built, own)| {
+            format!(
+                "{subject} is built for {}, and the CPU is {own}. Build it on such a machine",
+                built.escape_debug()
+            )
+        });
+        found.certain = other
+            .into_iter()
+            .chain(describe(&format!("{subject} needs"), &certain))
+            .reduce(|all, next| format!("{all}; {next}"));
+        found
+    }
+}

@@ -1,0 +1,250 @@
+//! Effect of each setting of a group on one server, for every kind of service. A setting takes effect, or this says why it does not.
+//!
+//! The mesh has the [`RequestedSettings`], the server its [`LocalGroupSettings`], and the release decides whether a process runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
+use baton_spec::service::{self, ServiceSpec};
+use baton_spec::site::SiteRules;
+use serde::{Deserialize, Serialize};
+
+use super::directory::GroupDirectory;
+use super::env_files::names_in;
+use super::site_rules::persist_conflict;
+use super::systemd::environment::last_output_path;
+use baton_api::text::list_paths;
+use baton_files::engine::ContainerEngine;
+use baton_host::config::{GroupConfig, UnitConfig};
+use baton_host::site::{self, SiteEdition, SiteKind};
+
+/// Settings that the mesh has for a group.
+#[derive(Clone, Debug, Default)]
+pub struct RequestedSettings {
+    /// Ports, paths and kind.
+    pub layout: ServiceLayout,
+    vars: BTreeSet<String>,
+    /// Names of the variables that are meant for the service.
+    variables: BTreeSet<String>,
+}
+
+impl RequestedSettings {
+    /// Returns the names of the group's variables that override one of a release.
+    pub fn overriding(&self, release: Option<&ReleaseFeatures>) -> BTreeSet<String> {
+        release.map(|uses| &self.variables & &uses.variables).unwrap_or_default()
+    }
+
+    /// Returns the newest settings of a group.
+    pub fn from_group(group: &Group) -> Self {
+        let newest = group.settings.revision(group.settings.newest);
+        Self {
+            layout: group.settings.definition.clone().unwrap_or_default().layout,
+            vars: newest.vars.keys().cloned().collect_set(),
+            variables: newest.variables.keys().cloned().collect_set(),
+        }
+    }
+}
+
+/// Facts of a release that decide over the settings of its group.
+#[derive(Clone, Debug)]
+pub struct ReleaseFeatures {
+    /// Whether the release has no process.
+    pub is_files: bool,
+    placeholders: BTreeSet<String>,
+    /// Names of the variables that `baton.toml` sets.
+    variables: BTreeSet<String>,
+    site: SiteRules,
+}
+
+impl ReleaseFeatures {
+    /// Returns the facts of a `baton.toml`.
+    pub fn from_spec(spec: &ServiceSpec) -> Self {
+        let runs = [&spec.run].into_iter().chain(spec.workers.values());
+        let variables = runs.flat_map(|run| run.env.keys().cloned()).collect_set();
+        Self {
+            is_files: spec.is_files,
+            placeholders: service::variables(spec),
+            variables,
+            site: spec.site.clone(),
+        }
+    }
+}
+
+/// Facts of one server that decide over the settings of a group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LocalGroupSettings {
+    /// Kind for which the server is prepared.
+    kind: Option<GroupKind>,
+    /// Whether baton's site for nginx has the port of the service.
+    listens: bool,
+    /// Form of that site.
+    edition: SiteEdition,
+    /// Paths of `persist`.
+    persist: Vec<PathBuf>,
+    /// Whether the release in service has no process.
+    shows_files: bool,
+    takes_variables: bool,
+    /// Names of the group's settings that `node.toml` overrides.
+    overridden: BTreeSet<String>,
+    /// Names of `vars` in `node.toml`.
+    vars: BTreeSet<String>,
+    /// Names of the variables of `env_file` and `env_command`.
+    variables: BTreeSet<String>,
+    /// Keys of the server's table, with their values if these cannot be secret.
+    pub keys: BTreeMap<String, String>,
+}
+
+impl LocalGroupSettings {
+    /// Looks at this server. Blocks.
+    pub fn detect(group: &GroupName, config: &GroupConfig, keys: BTreeMap<String, String>) -> Self {
+        let unit = &config.php_unit().unwrap_or_else(|| config.unit.clone());
+        Self {
+            kind: provisioned_kind(config),
+            listens: config.vars.get("port").is_some_and(|port| site::has_port(group, port)),
+            edition: SiteEdition::detect(group),
+            persist: unit.persist.clone(),
+            shows_files: GroupDirectory::new(&unit.directory, &unit.persist).is_link(),
+            takes_variables: config.takes_group_env,
+            overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect_set(),
+            vars: config.vars.keys().cloned().collect_set(),
+            variables: local_variables(unit),
+            keys,
+        }
+    }
+
+    /// Describes each setting that has no effect here, with the way to give it one. `release` is `None` if that is not
+    /// known. The paths of `persist` are the matter of [`PreflightFacts::data_loss_warning`](super::preflight::PreflightFacts::data_loss_warning).
+    pub fn ineffective_settings(
+        &self,
+        group: &str,
+        requested: &RequestedSettings,
+        release: Option<&ReleaseFeatures>,
+    ) -> Vec<String> {
+        // A new setting must be named here.
+        let RequestedSettings { layout, vars, variables } = requested;
+        let ServiceLayout {
+            kind,
+            port,
+            second_port,
+            persist: _,
+            separate_files: _,
+            keeps_directory: _,
+        } = layout;
+        let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
+        let remove = |what: &str| {
+            format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")
+        };
+        let prepare = format!(
+            "baton group create {group} --kind {}",
+            kind.or(self.kind).map_or("", GroupKind::name)
+        );
+        let mut warnings = Vec::new();
+        if kind.is_some_and(|it| self.kind != Some(it)) {
+            warnings.push(format!(
+                "--kind has no effect, because the server is not prepared for it: {prepare}"
+            ));
+        }
+        if port.is_some() && self.overridden.contains("port") {
+            warnings.push(format!(
+                "--port has no effect, because node.toml has {}",
+                self.keys.get("port").map_or("another one", String::as_str)
+            ));
+        } else if port.is_some() && self.is_site() && !self.listens {
+            warnings.push(format!(
+                "--port has no effect, because baton's site for nginx does not have it: {prepare}"
+            ));
+        }
+        if release.is_some_and(|uses| uses.site != SiteRules::default()) && !self.is_site() {
+            warnings.push("root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site".to_owned());
+        }
+        if second_port.is_some() && is_files {
+            warnings
+                .push("--second-port has no effect, because files switch in one step".to_owned());
+        } else if second_port.is_some() && self.overridden.contains("second_port") {
+            warnings.push("--second-port has no effect, because node.toml has another one, or a unit or container that cannot run twice".to_owned());
+        }
+        if let Some(names) = join_names(vars.intersection(&self.vars)) {
+            warnings.push(format!(
+                "--var has no effect for {names}, because node.toml has a value of its own. {}",
+                remove("it")
+            ));
+        }
+        if let Some(names) = release.and_then(|it| join_names(vars.difference(&it.placeholders))) {
+            warnings.push(format!(
+                "--var has no effect for {names}, because baton.toml has no such placeholder. For the service's environment: baton env set"
+            ));
+        }
+        match (join_names(variables.iter()), join_names(variables.intersection(&self.variables))) {
+            (Some(all), _) if !self.takes_variables => warnings.push(format!(
+                "the service does not get {all}, because a variable can run code with the rights of its unit. To consent, for each of these \
+                 servers: baton --ssh SERVER config set groups.{group}.group_env true"
+            )),
+            (Some(all), _) if is_files && self.kind != Some(GroupKind::Php) => warnings.push(format!(
+                "the pages do not get {all}, because baton does not run the program that serves these files; tasks, jobs and workers do. \
+                 For PHP: baton group create {group} --kind php. For the build alone: baton env set --build=only"
+            )),
+            (_, Some(own)) => warnings.push(format!(
+                "the group's value has no effect for {own}, because env_file or env_command in node.toml sets another one"
+            )),
+            _ => {}
+        }
+        warnings
+    }
+
+    /// Says why the server's site could not follow the rules of a release.
+    pub fn site_blocker(&self, group: &str, release: &ReleaseFeatures) -> Option<String> {
+        let kind =
+            self.kind.filter(|kind| kind.is_site() && release.site != SiteRules::default())?;
+        match self.edition {
+            SiteEdition::First => Some(site::outdated_site_message(group, kind.name())),
+            SiteEdition::Second => persist_conflict(&release.site, &self.persist),
+        }
+    }
+
+    /// Returns whether the server is prepared for images.
+    pub fn has_engine(&self) -> bool {
+        self.kind.is_some_and(|kind| !kind.is_site())
+    }
+
+    /// Returns whether the server is prepared for files alone.
+    pub fn is_site(&self) -> bool {
+        self.kind.is_some_and(GroupKind::is_site)
+    }
+}
+
+fn join_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let names = Vec::from_iter(names.map(Into::into));
+    (!names.is_empty()).then(|| list_paths(&names))
+}
+
+/// Returns the kind for which a server's settings prepare it.
+pub fn provisioned_kind(config: &GroupConfig) -> Option<GroupKind> {
+    match (config.site, config.container.as_ref().map(|it| it.engine)) {
+        (Some(SiteKind::Static), _) => Some(GroupKind::Static),
+        (Some(SiteKind::Php), _) => Some(GroupKind::Php),
+        (None, Some(ContainerEngine::Docker)) => Some(GroupKind::Docker),
+        (None, Some(ContainerEngine::Podman)) => Some(GroupKind::Podman),
+        (None, None) => None,
+    }
+}
+
+/// Returns the names of the variables that the server itself gives to a unit. Blocks.
+pub(crate) fn local_variables(unit: &UnitConfig) -> BTreeSet<String> {
+    let printed = (!unit.environment.command.is_empty()).then(|| last_output_path(unit));
+    unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect_set()
+}
+
+/// Says how to add a path to `persist`, in the way that works for a server with these settings.
+pub fn persist_hint(group: &GroupName, settings: Option<&GroupConfig>) -> String {
+    match settings.is_some_and(|it| it.has_custom_directory) {
+        true => format!(
+            "add it to `persist` under [groups.{group}] in node.toml, and run: baton config reload"
+        ),
+        false => format!("run: baton group set {group} --persist PATH"),
+    }
+}

@@ -1,0 +1,211 @@
+//! Directories of `persist` on this server, and the marker file that shows whether another server has the same ones.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use serde::{Deserialize, Serialize};
+
+use super::directory::GroupDirectory;
+use baton_host::config::GroupConfig;
+
+/// Numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
+const NETWORK_FS_TYPES: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
+
+/// Beginning of the name of each marker.
+const MARKER_PREFIX: &str = ".baton-shared-";
+
+/// Files that projects bring along to keep or protect an empty directory.
+const PLACEHOLDERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".htaccess"];
+
+/// Entries that the search for data reads. A larger tree counts as data.
+const ENTRIES_MAX: usize = 10_000;
+
+/// Number of one check. Each marker has a new name, because NFS remembers the names that it has not found.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct StorageMarker(pub u64);
+
+/// Path at which a service keeps files of its users.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PersistPathStatus {
+    /// Path as `persist` names it.
+    pub path: PathBuf,
+    /// Place at which a person mounts shared storage; `None` for a volume of a container engine.
+    pub place: Option<PathBuf>,
+    /// Whether it lies on another file system than the system's own. Of servers that share it, at least one has mounted it.
+    pub is_mounted: bool,
+    /// Whether its file system is one for networks.
+    #[serde(default)]
+    pub is_remote: bool,
+    /// Whether the marker is there.
+    pub has_marker: bool,
+    /// Whether it holds anything that users would miss. Only a look at [`CheckedPaths::All`] finds that out.
+    #[serde(default)]
+    pub has_data: bool,
+}
+
+/// Paths of `persist` that a check is about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckedPaths {
+    /// The directories alone.
+    #[default]
+    Directories,
+    /// Single files too, whose marker lies beside them.
+    All,
+}
+
+/// Path of `persist` outside of a container engine's volumes.
+struct Location {
+    /// Path as an admin knows it.
+    display_path: PathBuf,
+    /// Path at which the data is.
+    real_path: PathBuf,
+    /// Directory that gets the marker.
+    marker_dir: PathBuf,
+}
+
+fn locations(config: &GroupConfig, paths: CheckedPaths) -> Vec<(PathBuf, Option<Location>)> {
+    let is_named_like_file =
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains('.'));
+    if let Some(container) = &config.container {
+        let mounted = |path: &PathBuf| {
+            let mut volumes =
+                container.volumes.iter().map(|volume| volume.split(':').map(PathBuf::from));
+            volumes.find_map(|mut parts| {
+                let (source, target) = (parts.next()?, parts.next()?);
+                (target.ends_with(path) && source.is_absolute()).then(|| Location {
+                    display_path: source.clone(),
+                    real_path: source.clone(),
+                    marker_dir: source,
+                })
+            })
+        };
+        let paths = config.group_persist.iter().filter(|path| !is_named_like_file(path));
+        return paths.map(|path| (path.clone(), mounted(path))).collect();
+    }
+    let own = GroupDirectory::new(&config.unit.directory, &config.unit.persist).local_files();
+    let found = config.unit.persist.iter().filter_map(|path| {
+        let real = own.join(path);
+        let marked = match real
+            .metadata()
+            .map_or_else(|_| !is_named_like_file(path), |found| found.is_dir())
+        {
+            true => real.clone(),
+            false if paths == CheckedPaths::All => {
+                real.canonicalize().unwrap_or_else(|_| real.clone()).parent()?.to_owned()
+            }
+            false => return None,
+        };
+        Some((
+            path.clone(),
+            Some(Location {
+                display_path: config.unit.directory.join(path),
+                real_path: real,
+                marker_dir: marked,
+            }),
+        ))
+    });
+    found.collect()
+}
+
+/// Returns whether `path` is a file with content, or has any file below it besides placeholders. Blocks.
+pub(crate) fn has_user_data(path: &Path) -> bool {
+    if let Ok(file) = path.metadata()
+        && !file.is_dir()
+    {
+        return file.len() > 0;
+    }
+    let (mut pending, mut seen) = (vec![path.to_owned()], 0);
+    while let Some(directory) = pending.pop() {
+        for entry in directory.read_dir().into_iter().flatten().flatten() {
+            seen += 1;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let is_placeholder =
+                PLACEHOLDERS.contains(&name.as_str()) || name.starts_with(MARKER_PREFIX);
+            if seen > ENTRIES_MAX || !(is_directory || is_placeholder) {
+                return true;
+            }
+            pending.extend(is_directory.then(|| entry.path()));
+        }
+    }
+    false
+}
+
+impl StorageMarker {
+    fn name(self) -> String {
+        format!("{MARKER_PREFIX}{:016x}", self.0)
+    }
+
+    /// Looks at the paths of a group. Blocks.
+    pub fn inspect(self, config: &GroupConfig, paths: CheckedPaths) -> Vec<PersistPathStatus> {
+        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        let kept = locations(config, paths).into_iter().map(|(path, location)| {
+            let real = location.as_ref().map(|location| location.real_path.as_path());
+            let is_mounted =
+                real.and_then(device).is_some_and(|own| Some(own) != device(Path::new("/")));
+            let system = real.and_then(|real| rustix::fs::statfs(real).ok());
+            let is_remote =
+                system.is_some_and(|system| NETWORK_FS_TYPES.contains(&i128::from(system.f_type)));
+            let has_marker = location.as_ref().is_some_and(|location| {
+                location.marker_dir.join(self.name()).symlink_metadata().is_ok()
+            });
+            let has_data = paths == CheckedPaths::All && real.is_some_and(has_user_data);
+            PersistPathStatus {
+                path,
+                place: location.map(|location| location.display_path),
+                is_mounted,
+                is_remote,
+                has_marker,
+                has_data,
+            }
+        });
+        kept.collect()
+    }
+
+    /// Puts the marker into the directory at `path`. [`Self::inspect`] tells whether that has worked. Blocks.
+    pub fn create(self, config: &GroupConfig, path: &Path) {
+        self.run_as_owner(&["touch"], config, path);
+    }
+
+    /// Takes the marker away again. Blocks.
+    pub fn remove(self, config: &GroupConfig, path: &Path) {
+        self.run_as_owner(&["rm", "-f"], config, path);
+    }
+
+    /// NFS gives root no rights by default, and the owner of a directory can put links into it.
+    fn run_as_owner(self, args: &[&str], config: &GroupConfig, path: &Path) {
+        let found = locations(config, CheckedPaths::All).into_iter().find(|(kept, _)| kept == path);
+        let Some(real) = found.and_then(|(_, location)| Some(location?.marker_dir)) else { return };
+        let (Ok(owner), Some((program, options))) = (real.metadata(), args.split_first()) else {
+            return;
+        };
+        let mut command = Command::new(program);
+        command.args(options).arg(real.join(self.name())).uid(owner.uid()).gid(owner.gid());
+        if let Err(error) = command.stdin(Stdio::null()).stderr(Stdio::null()).status() {
+            tracing::warn!(%error, directory = %real.display(), "cannot check whether other servers share a directory");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_and_empty_directories_do_not_count_as_data() {
+        let top = tempfile::tempdir().unwrap();
+        let (uploads, database) = (top.path().join("uploads"), top.path().join("site.db"));
+        std::fs::create_dir_all(uploads.join("2027/01")).unwrap();
+        std::fs::write(uploads.join(".gitignore"), "*").unwrap();
+        std::fs::write(&database, "").unwrap();
+        assert_eq!(
+            [&uploads, &database, &top.path().join("missing")].map(|path| has_user_data(path)),
+            [false; 3]
+        );
+        std::fs::write(uploads.join("2027/01/photo.jpg"), "").unwrap();
+        std::fs::write(&database, "rows").unwrap();
+        assert_eq!([&uploads, &database].map(|path| has_user_data(path)), [true; 2]);
+    }
+}

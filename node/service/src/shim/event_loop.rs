@@ -1,0 +1,373 @@
+//! Loop of the shim: requests, the end of the child, and its output.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::process::{Signal, WaitOptions, wait};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::child::{MainProcess, SpawnParams};
+use super::containment::ProcessFamily;
+use super::live_service::{LiveService, Phase, exit_from_status};
+use super::message::{
+    Containment, ExitReport, ProcessExit, ShimEvent, ShimRejection, ShimRequest, ShimResponse,
+    ShimServiceState, ShimStatus, StartParams, TAIL_LINES_MAX,
+};
+use super::output::ServiceOutput;
+use super::record::{ChildRecord, StartRecord};
+use crate::logs;
+
+/// Interval at which processes that are to end are checked.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Time that killed processes may remain before this is reported as a failure. Only a process stuck in the
+/// kernel outlives SIGKILL for so long.
+const KILL_GRACE: Duration = Duration::from_secs(5);
+
+/// Number of checks for stray processes while they are killed.
+const STRAY_POLLS_MAX: u32 = 50;
+
+/// Time that a shim stays without a service and without a daemon that listens to it. A daemon starts a new shim
+/// when it needs one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Requests that may wait for one service's end.
+const STOP_WAITERS_MAX: usize = 64;
+
+/// Request, with the channel for its answer.
+pub(super) type PendingRequest = (ShimRequest, oneshot::Sender<ShimResponse>);
+
+pub(super) struct Shim {
+    dir: PathBuf,
+    containment: Containment,
+    output: ServiceOutput,
+    service: Service,
+    run: u64,
+    events: broadcast::Sender<ShimEvent>,
+    /// Whether the shim ends as soon as it has no service.
+    is_exiting: bool,
+    /// Whether further processes go on after the first one has ended by itself.
+    spares_strays: bool,
+}
+
+enum Service {
+    Idle,
+    Alive(Box<LiveService>),
+    Exited(Box<ExitReport>),
+}
+
+impl Shim {
+    /// Creates the supervisor of `dir`, with the child of an earlier shim if there is one.
+    pub fn open(
+        dir: PathBuf,
+        containment: Containment,
+        events: broadcast::Sender<ShimEvent>,
+        spares_strays: bool,
+    ) -> io::Result<Self> {
+        let output = ServiceOutput::open(&dir)?;
+        let record = ChildRecord::read(&dir).unwrap_or_else(|error| {
+            eprintln!("shim: the record cannot be read: {error}");
+            None
+        });
+        let run = record.as_ref().map_or(0, ChildRecord::run);
+        let (service, is_exiting) = (Service::Idle, false);
+        let mut shim =
+            Self { dir, containment, output, service, run, events, is_exiting, spares_strays };
+        match record {
+            Some(ChildRecord::Started(started)) => shim.take_over(MainProcess::adopt(*started)?),
+            Some(ChildRecord::Exited(exited)) => shim.service = Service::Exited(exited),
+            None => {}
+        }
+        Ok(shim)
+    }
+
+    fn take_over(&mut self, found: Result<MainProcess, StartRecord>) {
+        match found {
+            Ok(child) => {
+                self.containment = child.started.containment.clone();
+                self.output.note(&format!("adopted process {}", child.pid()));
+                self.service = Service::Alive(Box::new(LiveService::new(child)));
+            }
+            Err(gone) => {
+                // Processes of a dead service are of no use.
+                self.kill_strays(&gone.containment);
+                self.record_exit(&gone, ProcessExit::Unknown, false);
+            }
+        }
+    }
+
+    /// Returns the number of processes that earlier runs have left.
+    fn stray_count(&self) -> u32 {
+        let remaining = self.containment.members(ProcessFamily { dir: &self.dir, main_pid: None });
+        u32::try_from(remaining.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Kills the processes of earlier runs and waits briefly for their end.
+    fn kill_strays(&self, containment: &Containment) {
+        let family = ProcessFamily { dir: &self.dir, main_pid: None };
+        for _ in 0..STRAY_POLLS_MAX {
+            if containment.members(family).is_empty() {
+                return;
+            }
+            containment.kill_all(family);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
+        }
+        eprintln!("shim: processes of an earlier run were killed, but are still there");
+    }
+
+    /// Serves until the shim is not needed for a while, or has no service any more after a SIGTERM.
+    ///
+    /// When the machine shuts down, every process gets a SIGTERM. The service handles its own, and the shim
+    /// stays to record how the service ended. If the shim stayed longer, the shutdown would wait for it.
+    pub async fn run(mut self, mut requests: mpsc::Receiver<PendingRequest>) -> io::Result<()> {
+        let mut children = signal(SignalKind::child())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        while !(self.is_exiting && self.may_quit()) {
+            tokio::select! {
+                question = requests.recv() => match question {
+                    Some((request, reply)) => self.handle(request, reply),
+                    None => return Ok(()),
+                },
+                _ = terminate.recv() => self.is_exiting = true,
+                () = self.wait_until_idle() => self.is_exiting = true,
+                _ = children.recv() => self.reap(),
+                () = self.wait_for_adopted_exit() => self.on_main_process_exit(ProcessExit::Unknown),
+                _ = self.output.readable() => { self.output.pump(); }
+                () = self.poll_tick() => self.poll_stop(),
+            }
+        }
+        self.containment.tear_down();
+        Ok(())
+    }
+
+    /// Waits until nobody has needed the shim for [`IDLE_TIMEOUT`].
+    async fn wait_until_idle(&self) {
+        loop {
+            sleep(IDLE_TIMEOUT).await;
+            // Without a reader of their output, spared processes would hang.
+            let has_spared = self.spares_strays && self.stray_count() > 0;
+            if self.may_quit() && !has_spared && self.events.receiver_count() == 0 {
+                return;
+            }
+        }
+    }
+
+    fn handle(&mut self, request: ShimRequest, reply: oneshot::Sender<ShimResponse>) {
+        let response = match request {
+            ShimRequest::Start(start) => self.start(*start),
+            ShimRequest::Stop { signal, grace } => return self.stop(signal, grace, reply),
+            ShimRequest::Tail { lines } => self.tail(lines),
+            ShimRequest::Strays => ShimResponse::Strays(self.stray_count()),
+            ShimRequest::Status | ShimRequest::Subscribe => {
+                ShimResponse::Status(Box::new(self.status()))
+            }
+        };
+        // If the client has gone, nobody needs the answer.
+        let _ = reply.send(response);
+    }
+
+    fn may_quit(&self) -> bool {
+        !matches!(self.service, Service::Alive(_))
+    }
+
+    fn busy_rejection(&self) -> ShimRejection {
+        let Service::Alive(alive) = &self.service else { return ShimRejection::Busy };
+        let (release, pid) = (alive.child.started.start.release, alive.child.pid());
+        match alive.phase {
+            Phase::Running => ShimRejection::AlreadyRunning { release, pid },
+            _ => ShimRejection::StillEnding { release, pid },
+        }
+    }
+
+    fn start(&mut self, start: StartParams) -> ShimResponse {
+        if let Service::Alive(alive) = &self.service {
+            let same = alive.child.started.start == start;
+            return match alive.phase {
+                Phase::Running if same => ShimResponse::Started { pid: alive.child.pid() },
+                _ => ShimResponse::Refused(self.busy_rejection()),
+            };
+        }
+        match self.spawn(start) {
+            Ok(pid) => ShimResponse::Started { pid },
+            Err(rejection) => ShimResponse::Refused(rejection),
+        }
+    }
+
+    fn spawn(&mut self, start: StartParams) -> Result<u32, ShimRejection> {
+        match self.stray_count() {
+            0 => {}
+            count => return Err(ShimRejection::Strays(count)),
+        }
+        self.output.drain();
+        self.output.clear_last_lines();
+        self.containment.recreate_cgroup();
+        let run = self.run.saturating_add(1);
+        self.output.note(&format!("starting release {} as run {run}", start.release.short()));
+        let params = SpawnParams {
+            dir: &self.dir,
+            start,
+            run,
+            containment: &self.containment,
+            output: &self.output,
+        };
+        let child = MainProcess::spawn(params)
+            .map_err(|error| ShimRejection::CannotStart(error.to_string()))?;
+        let pid = child.pid();
+        self.run = run;
+        self.service = Service::Alive(Box::new(LiveService::new(child)));
+        Ok(pid)
+    }
+
+    fn stop(&mut self, number: i32, grace: Duration, reply: oneshot::Sender<ShimResponse>) {
+        if !matches!(self.service, Service::Alive(_)) {
+            self.kill_strays(&self.containment);
+        }
+        let response = match (&mut self.service, Signal::from_named_raw(number)) {
+            (_, None) => ShimResponse::Refused(ShimRejection::BadSignal(number)),
+            (Service::Idle, _) => ShimResponse::Stopped(None),
+            (Service::Exited(exited), _) => ShimResponse::Stopped(Some(exited.clone())),
+            (Service::Alive(alive), Some(signal))
+                if alive.stop_waiters.len() < STOP_WAITERS_MAX =>
+            {
+                alive.stop_waiters.push(reply);
+                return alive.request_stop(signal, grace);
+            }
+            (Service::Alive(_), _) => ShimResponse::Refused(ShimRejection::Busy),
+        };
+        let _ = reply.send(response);
+    }
+
+    fn tail(&mut self, lines: u32) -> ShimResponse {
+        self.output.drain();
+        match logs::tail(&self.dir, lines.min(TAIL_LINES_MAX) as usize) {
+            Ok(lines) => ShimResponse::Lines(lines),
+            Err(error) => ShimResponse::Refused(ShimRejection::CannotRead(error.to_string())),
+        }
+    }
+
+    fn status(&self) -> ShimStatus {
+        let state = match &self.service {
+            Service::Idle => ShimServiceState::Idle,
+            Service::Exited(exited) => ShimServiceState::Exited(exited.clone()),
+            Service::Alive(alive) => match alive.phase {
+                Phase::Running => ShimServiceState::Running(alive.child.running()),
+                _ => ShimServiceState::Ending(alive.child.running()),
+            },
+        };
+        ShimStatus {
+            shim_pid: std::process::id(),
+            shim_version: env!("CARGO_PKG_VERSION").to_owned(),
+            state,
+            containment: self.containment.clone(),
+        }
+    }
+
+    /// Collects every child that has ended: the service's first process, and the orphans that came to the shim
+    /// as their subreaper.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+            let Service::Alive(alive) = &self.service else { continue };
+            let is_main = u32::try_from(pid.as_raw_pid()) == Ok(alive.child.pid());
+            if is_main && !alive.child.adopted {
+                self.on_main_process_exit(exit_from_status(status));
+            }
+        }
+    }
+
+    async fn wait_for_adopted_exit(&self) {
+        match &self.service {
+            Service::Alive(alive) if !matches!(alive.phase, Phase::Leftovers { .. }) => {
+                alive.child.wait_if_adopted().await;
+            }
+            _ => std::future::pending().await,
+        }
+    }
+
+    fn on_main_process_exit(&mut self, ended: ProcessExit) {
+        let Service::Alive(alive) = &mut self.service else { return };
+        let family = ProcessFamily { dir: &self.dir, main_pid: None };
+        let kill_at = match alive.phase {
+            Phase::Running if self.spares_strays => return self.complete_stop(ended),
+            // Processes that a failed service leaves are of no use, and would be in the way.
+            Phase::Running => Instant::now(),
+            Phase::Stopping { signal, kill_at } => {
+                self.containment.signal_all(family, signal);
+                kill_at
+            }
+            Phase::Leftovers { .. } => return,
+        };
+        alive.phase = Phase::Leftovers { ended, kill_at };
+        self.poll_stop();
+    }
+
+    async fn poll_tick(&self) {
+        match &self.service {
+            Service::Alive(alive) if !matches!(alive.phase, Phase::Running) => {
+                sleep(EXIT_POLL_INTERVAL).await;
+            }
+            _ => std::future::pending().await,
+        }
+    }
+
+    /// Checks whether the service has ended, and kills processes whose time is up.
+    fn poll_stop(&mut self) {
+        let Service::Alive(alive) = &mut self.service else { return };
+        let (ended, kill_at) = match alive.phase {
+            Phase::Running => return,
+            Phase::Stopping { kill_at, .. } => (None, kill_at),
+            Phase::Leftovers { ended, kill_at } => (Some(ended), kill_at),
+        };
+        let first = ended.is_none().then(|| alive.child.pid());
+        let family = ProcessFamily { dir: &self.dir, main_pid: first };
+        let (remaining, now) = (self.containment.members(family), Instant::now());
+        if let (Some(ended), true) = (ended, remaining.is_empty()) {
+            return self.complete_stop(ended);
+        }
+        if now >= kill_at {
+            alive.child.signal(Signal::KILL);
+            self.containment.kill_all(family);
+        }
+        if now >= kill_at + KILL_GRACE {
+            let remaining = u32::try_from(remaining.len()).unwrap_or(u32::MAX);
+            alive.notify_waiters(&ShimResponse::Refused(ShimRejection::Unkillable(remaining)));
+        }
+    }
+
+    fn complete_stop(&mut self, ended: ProcessExit) {
+        let Service::Alive(mut alive) = std::mem::replace(&mut self.service, Service::Idle) else {
+            return;
+        };
+        let exited = self.record_exit(&alive.child.started, ended, alive.stop_requested);
+        alive.notify_waiters(&ShimResponse::Stopped(Some(exited)));
+    }
+
+    /// Records and reports the end of a run.
+    fn record_exit(
+        &mut self,
+        run: &StartRecord,
+        ended: ProcessExit,
+        asked: bool,
+    ) -> Box<ExitReport> {
+        self.output.drain();
+        let exited = Box::new(ExitReport {
+            release: run.start.release,
+            pid: run.identity.pid,
+            run: run.run,
+            ended,
+            asked,
+            ran_for: run.age(),
+            last_lines: self.output.last_lines(),
+        });
+        self.output.note(&format!("run {} is over: {ended}", run.run));
+        if let Err(error) = ChildRecord::Exited(exited.clone()).write(&self.dir) {
+            eprintln!("shim: the end of run {} is not recorded: {error}", run.run);
+        }
+        self.service = Service::Exited(exited.clone());
+        // Without subscribers nobody gets the event. The next subscriber learns of it from the status.
+        let _ = self.events.send(ShimEvent::Exited(exited.clone()));
+        exited
+    }
+}

@@ -1,0 +1,85 @@
+//! Unit that copies an `env_file` into memory without `export` and a byte order mark, before each start of a unit that needs the copy.
+//!
+//! This cannot be a command of the service's unit. There it would run as root with the mounts and the variables of a release.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::environment::{ENV_OUTPUT_DIR, FILE_COPY_EXTENSION, sed_copy_command};
+use super::{UNIT_DIR, unit_file};
+use crate::env_files::{SED_FOR_SYSTEMD, has_prefixes};
+
+/// Beginning of the names of these units. No unit of a group has a colon there.
+const PREFIX: &str = "baton:variables-";
+
+fn stem(file: &Path) -> String {
+    format!("{PREFIX}{:.12}", blake3::hash(file.as_os_str().as_encoded_bytes()).to_hex().as_str())
+}
+
+fn copy_path(file: &Path) -> PathBuf {
+    Path::new(ENV_OUTPUT_DIR).join(format!("{}.{FILE_COPY_EXTENSION}", stem(file)))
+}
+
+/// Writes the unit if the file needs it. Returns whether systemd must read it.
+pub(crate) fn ensure_unit(file: &Path) -> io::Result<bool> {
+    if !has_prefixes(file) {
+        return Ok(false);
+    }
+    let text = format!(
+        "# Written by baton. systemd drops the lines of an EnvironmentFile that begin with `export`.\n\
+         [Unit]\n\
+         Description=Copy of {file} for systemd\n\
+         RequiresMountsFor={file}\n\
+         StartLimitIntervalSec=0\n\
+         \n\
+         [Service]\n\
+         Type=oneshot\n\
+         ExecStart={}\n",
+        sed_copy_command(file, &copy_path(file), SED_FOR_SYSTEMD),
+        file = file.display(),
+    );
+    unit_file::write(&format!("{}.service", stem(file)), &text)
+}
+
+/// Returns the lines with which a unit gets the copy, if the file needs one. They go on in the section `[Service]`.
+///
+/// A unit that somebody else wrote may make the file itself, or wait for the unit that does. So it `also_reads` the file.
+pub(super) fn lines(file: &Path, also_reads: bool) -> Option<String> {
+    let (name, copy) = (format!("{}.service", stem(file)), copy_path(file));
+    let files = match also_reads {
+        true => format!("-{}\nEnvironmentFile={}", copy.display(), file.display()),
+        false => copy.display().to_string(),
+    };
+    let is_needed = Path::new(UNIT_DIR).join(&name).exists() && has_prefixes(file);
+    is_needed.then(|| {
+        format!("[Unit]\nWants={name}\nAfter={name}\n[Service]\nEnvironmentFile={files}\n")
+    })
+}
+
+/// Removes the units, and their copies, that no other unit names any more.
+pub(crate) fn remove_unused() {
+    let entries = |directory: &Path| {
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path())
+    };
+    let own = |path: &Path| {
+        Some(path.file_stem()?.to_str().filter(|it| it.starts_with(PREFIX))?.to_owned())
+    };
+    for (unit, stem) in
+        entries(Path::new(UNIT_DIR)).filter_map(|path| Some((path.clone(), own(&path)?)))
+    {
+        let mut files = entries(Path::new(UNIT_DIR))
+            .flat_map(|path| [path.join("baton.conf"), path])
+            .filter(|it| it.is_file());
+        if !files.any(|file| {
+            std::fs::read_to_string(file).is_ok_and(|text| text.contains(&format!("Wants={stem}")))
+        }) {
+            // A file that stays does no harm, and the next start of the daemon tries again.
+            let _ = (
+                std::fs::remove_file(unit),
+                std::fs::remove_file(
+                    Path::new(ENV_OUTPUT_DIR).join(format!("{stem}.{FILE_COPY_EXTENSION}")),
+                ),
+            );
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Repositories with several applications, each with its own `baton.toml`. One whose `[build]` has a `root` is built from there.
+
+use std::path::{Path, PathBuf};
+
+use baton_base::id::{GroupName, ServiceName};
+use ignore::WalkBuilder;
+
+use super::ReleaseSource;
+use super::definition::needs_build;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_files::runnable::{SERVICE_FILE, load_service_file};
+use baton_files::walk::GIT_DIR;
+
+/// Depth at which a `baton.toml` is looked for.
+const DEPTH_MAX: usize = 5;
+
+/// Files of which the top of a workspace has one.
+const WORKSPACE_MARKERS: [&str; 6] =
+    [GIT_DIR, "package.json", "pyproject.toml", "go.work", "Cargo.toml", "pom.xml"];
+
+/// Returns the directory at which the project of a directory begins, and the way back from there.
+///
+/// # Errors
+/// `build.root` leads out of the repository. A cloned project must not send a person's other files to a server.
+pub(crate) fn build_root(source: &ReleaseSource) -> Result<(PathBuf, PathBuf), CommandError> {
+    let levels =
+        load_service_file(&source.path).ok().and_then(|it| it.build).map_or(0, |it| it.root);
+    let leaves_repository =
+        source.path.ancestors().take(levels).any(|it| it.join(GIT_DIR).exists());
+    let root =
+        source.path.ancestors().nth(levels).filter(|root| {
+            levels == 0 || WORKSPACE_MARKERS.iter().any(|it| root.join(it).exists())
+        });
+    let root = root.filter(|_| !leaves_repository).ok_or_else(|| {
+        CommandError::refused(format!(
+            "build.root in the baton.toml of {} is not the top of its workspace or its repository",
+            source.path.display()
+        ))
+    })?;
+    Ok((root.to_owned(), source.path.strip_prefix(root).map_err(CommandError::error)?.to_owned()))
+}
+
+/// Returns the directories below the top of a commit that have a `baton.toml`, each with its service, and the faults of such files.
+fn find_members(top: &Path) -> (Vec<(PathBuf, ServiceName)>, Vec<String>) {
+    let mut walk = WalkBuilder::new(top);
+    walk.standard_filters(false)
+        .hidden(true)
+        .max_depth(Some(DEPTH_MAX))
+        .sort_by_file_name(Ord::cmp);
+    let files = walk
+        .build()
+        .flatten()
+        .filter(|entry| entry.depth() > 1 && entry.file_name() == SERVICE_FILE);
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    for directory in files.filter_map(|it| Some(it.path().parent()?.to_owned())) {
+        match load_service_file(&directory) {
+            Ok(file) => found.extend(file.service.map(|it| (directory, it))),
+            Err(error) => {
+                errors.push(error.to_string().replace(&format!("{}/", top.display()), ""))
+            }
+        }
+    }
+    (found, errors)
+}
+
+/// Returns whether a deployment of these files may run a build.
+pub fn may_build(source: &ReleaseSource) -> bool {
+    needs_build(source).unwrap_or_default()
+        || (source.is_commit && !source.path.join(SERVICE_FILE).exists())
+}
+
+/// Narrows a commit to the application of a group: the one of the `service`, else that of the group's
+/// present release, else the one that is named like the group or the only one.
+///
+/// # Errors
+/// The commit has several applications, and nothing tells which is meant.
+pub async fn select_member(
+    context: &ClientContext,
+    source: &mut ReleaseSource,
+    group: &GroupName,
+    service: Option<&ServiceName>,
+) -> Result<(), CommandError> {
+    if !source.is_commit {
+        return Ok(());
+    }
+    let current = context.client.status().await?.group(group).and_then(|it| it.service.clone());
+    let desired = service.map(ToString::to_string).or(current.clone());
+    let root_file =
+        load_service_file(&source.path).ok().filter(|_| source.path.join(SERVICE_FILE).exists());
+    if root_file.as_ref().is_some_and(|file| {
+        file.service
+            .as_ref()
+            .is_none_or(|declared| desired.as_ref().is_none_or(|name| name == declared.as_str()))
+    }) {
+        return Ok(());
+    }
+    let (all, errors) = find_members(&source.path);
+    let named = Vec::from_iter(all.iter().filter(|(_, member_service)| {
+        member_service.as_str() == desired.as_deref().unwrap_or(group.as_str())
+    }));
+    let names = || Vec::from_iter(all.iter().map(|(_, it)| it.as_str())).join(", ");
+    let has_root_file = source.path.join(SERVICE_FILE).symlink_metadata().is_ok();
+    let directory = match (named.as_slice(), all.as_slice()) {
+        ([(directory, _)], _) if desired.is_some() || !has_root_file => directory,
+        _ if has_root_file => return Ok(()),
+        _ if !errors.is_empty() => {
+            return Err(CommandError::refused(errors.join("\n")));
+        }
+        // The top gets the file of the last release.
+        (_, []) => return Ok(()),
+        ([], _) if current.is_some() => {
+            let (desired, names) = (desired.unwrap_or_default(), names());
+            context.console.warn(&format!("warning: this repository has the services {names}, and not {desired}, so its top is deployed"));
+            return Ok(());
+        }
+        (_, [(directory, _)]) if desired.is_none() => directory,
+        _ => {
+            let names = names();
+            return Err(CommandError::refused(format!(
+                "this repository has the services {names}. To name the one of {group}: baton group set {group} --service SERVICE"
+            )));
+        }
+    };
+    let inside =
+        directory.strip_prefix(&source.path).map_err(CommandError::error)?.join(SERVICE_FILE);
+    context.print_progress(|| format!("using {}", inside.display()));
+    let levels =
+        load_service_file(directory).map_err(CommandError::refused)?.build.map_or(0, |it| it.root);
+    let root = directory.ancestors().nth(levels).filter(|it| it.starts_with(&source.path));
+    let root = root
+        .ok_or_else(|| {
+            CommandError::refused(format!(
+                "build.root in {} leads out of the repository",
+                inside.display()
+            ))
+        })?
+        .to_owned();
+    std::fs::rename(directory.join(SERVICE_FILE), root.join(SERVICE_FILE))
+        .map_err(CommandError::error)?;
+    source.path = root;
+    Ok(())
+}

@@ -1,0 +1,332 @@
+//! Files in which a project tells other tools how it runs in production. Each reader takes the keys that it knows out of its file, and names
+//! the rest.
+
+mod app_json;
+mod compose;
+mod fly;
+mod kamal;
+mod secrets;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::text::shorten;
+use regex_lite::Regex;
+use serde_json::Value;
+
+use super::files::Project;
+pub(super) use secrets::{holds_secret, is_secret_name, mask_passwords};
+
+/// Files of platforms that have no reader.
+const OTHER_PLATFORMS: &str = "render.yaml railway.toml railway.json heroku.yml app.yaml nixpacks.toml captain-definition k8s kubernetes helm chart";
+
+/// Programs that serve an application, and are not a part of it.
+pub(super) const BACKING_SERVICES: [&str; 12] = [
+    "postgres",
+    "postgresql",
+    "postgis",
+    "mysql",
+    "mysqld",
+    "mariadb",
+    "mongo",
+    "redis",
+    "valkey",
+    "memcached",
+    "rabbitmq",
+    "elasticsearch",
+];
+
+/// Words in the name of a file that lists the names of variables.
+const TEMPLATE_WORDS: [&str; 4] = ["example", "sample", "template", "dist"];
+
+/// Characters of a command that a message quotes.
+const QUOTE_LEN_MAX: usize = 70;
+
+/// Declarations of one file.
+#[derive(Debug, Default)]
+pub(super) struct Declarations {
+    pub file: String,
+    /// Whether the file describes a developer's machine.
+    pub is_for_development: bool,
+    pub build: Option<DeclaredBuild>,
+    /// Ports of the service, the likeliest first.
+    pub ports: Vec<u16>,
+    /// Path of the health check.
+    pub probe: Option<String>,
+    /// Paths in the container that outlast it.
+    pub volumes: Vec<String>,
+    /// Paths with data that no volume of baton can be: single files, and names with unusual characters.
+    pub unsupported_volumes: Vec<String>,
+    pub workers: BTreeMap<String, Vec<String>>,
+    /// Variables in which a worker differs from the service.
+    pub worker_env: BTreeMap<String, BTreeMap<String, String>>,
+    /// Commands that run before a release starts.
+    pub tasks: BTreeMap<String, Vec<String>>,
+    /// Command of the process that gets the requests.
+    pub web: Option<Vec<String>>,
+    /// Variables of the service, with the values that the file has.
+    pub env: BTreeMap<String, Option<String>>,
+    /// Values that hold wherever the application runs, also without a container.
+    pub settings: BTreeMap<String, String>,
+    /// Variables that are to get a random value.
+    pub random_variables: BTreeSet<String>,
+    /// Whether the commands need no container.
+    pub runs_without_container: bool,
+    /// Things that baton has no use for.
+    pub unused: Vec<String>,
+}
+
+/// Build of an image. The paths begin at the top of the project, which is the empty path.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DeclaredBuild {
+    pub dockerfile: String,
+    pub context: Option<String>,
+    pub target: Option<String>,
+    pub args: BTreeMap<String, Option<String>>,
+}
+
+/// Returns what the files of a project declare. Of two that disagree, the first counts.
+pub(super) fn read_all(project: &Project) -> Vec<Declarations> {
+    let names = Declarations {
+        env: example_variable_names(project).into_iter().map(|it| (it, None)).collect_map(),
+        unused: project
+            .find(OTHER_PLATFORMS)
+            .iter()
+            .map(|path| format!("{path}, which baton does not read"))
+            .collect(),
+        ..Declarations::default()
+    };
+    [
+        fly::read(project),
+        kamal::read(project),
+        compose::read(project),
+        procfile(project),
+        app_json::read(project),
+        Some(names),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+/// Parses a file of JSON, TOML or YAML. The error is the declaration of a file that cannot be read.
+fn parse(project: &Project, file: &str) -> Result<Value, Box<Declarations>> {
+    let parsed = project.read_whole(file).and_then(|text| match file.rsplit('.').next() {
+        Some("json") => serde_json::from_str(&text).map_err(|it| it.to_string()),
+        Some("toml") => toml::from_str(&text).map_err(|it| it.message().to_owned()),
+        _ => {
+            // Kamal runs its file through ERB.
+            let ruby = Regex::new(r"(?s)<%.*?%>").map_err(|it| it.to_string())?;
+            serde_saphyr::from_str(&ruby.replace_all(&text, "")).map_err(|it| it.to_string())
+        }
+    });
+    parsed.map_err(|reason| {
+        let reason = shorten(reason.lines().next().unwrap_or_default(), 2 * QUOTE_LEN_MAX);
+        Box::new(Declarations {
+            unused: vec![format!("{file}, which cannot be read: {reason}")],
+            ..Declarations::default()
+        })
+    })
+}
+
+/// Takes the value at a path such as `/deploy/release_command` out of a file.
+fn take(file: &mut Value, path: &str) -> Value {
+    file.pointer_mut(path).map(Value::take).unwrap_or_default()
+}
+
+fn text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        _ => None,
+    }
+}
+
+/// Returns the items of a list, or a single value.
+fn items(value: Value) -> Vec<Value> {
+    match value {
+        Value::Array(all) => all,
+        Value::Null => Vec::new(),
+        one => vec![one],
+    }
+}
+
+fn entries(value: Value) -> Vec<(String, Value)> {
+    match value {
+        Value::Object(all) => all.into_iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Reads variables from a table, or from a list of `NAME=value` and `NAME`.
+fn variables(value: Value) -> BTreeMap<String, Option<String>> {
+    let pair = |assignment: String| {
+        assignment
+            .split_once('=')
+            .map_or((assignment.clone(), None), |(name, it)| (name.to_owned(), Some(it.to_owned())))
+    };
+    match value {
+        Value::Object(all) => all.into_iter().map(|(name, it)| (name, text(&it))).collect_map(),
+        other => items(other).iter().filter_map(text).map(pair).collect_map(),
+    }
+}
+
+/// Returns the words of a command. A line that needs a shell gets one.
+pub(super) fn command_args(value: &Value) -> Option<Vec<String>> {
+    let args = match value {
+        Value::Array(all) => all.iter().filter_map(text).collect(),
+        Value::String(line) => {
+            let is_simple = |args: &Vec<String>| {
+                args.first().is_none_or(|it| !it.contains('='))
+                    && (!line.contains(['$', '&', '|', ';', '<', '>', '`', '*'])
+                        || args.get(1).is_some_and(|it| it == "-c"))
+            };
+            shlex::split(line)
+                .filter(is_simple)
+                .unwrap_or_else(|| ["sh", "-c", line.trim()].map(str::to_owned).into())
+        }
+        _ => Vec::new(),
+    };
+    Some(args).filter(|parts| parts.first().is_some_and(|it| !it.is_empty()))
+}
+
+/// Returns a command for a message.
+pub(super) fn quote_command(args: &[String]) -> String {
+    format!(
+        "`{}`",
+        shorten(
+            &mask_passwords(&Vec::from_iter(args.join(" ").split_whitespace()).join(" ")),
+            QUOTE_LEN_MAX
+        )
+    )
+}
+
+/// Returns whether a text has any of these words, in any case.
+pub(super) fn has_word(text: &str, words: &[&str]) -> bool {
+    text.split(|it: char| !it.is_ascii_alphanumeric())
+        .any(|part| words.iter().any(|it| part.eq_ignore_ascii_case(it)))
+}
+
+/// Returns the port and the path of the address on this machine that a health check asks for.
+pub(super) fn parse_health_check(check: &str) -> Option<(Option<u16>, String)> {
+    let address =
+        Regex::new(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1\])(?::(\d*))?(/[\w./?=&-]*)?")
+            .ok()?;
+    let found = address.captures(check).filter(|captures| {
+        check.contains("http") || captures.get(2).is_some() || has_word(check, &["curl", "wget"])
+    })?;
+    Some((
+        found.get(1).and_then(|it| it.as_str().parse().ok()),
+        found.get(2).map_or("/", |it| it.as_str()).to_owned(),
+    ))
+}
+
+/// Joins two paths of a project. Returns `None` if the result leads out of it.
+pub(super) fn join_paths(directory: &str, path: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in directory.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => _ = parts.pop()?,
+            name => parts.push(name),
+        }
+    }
+    Some(parts.join("/"))
+}
+
+impl Declarations {
+    fn new(file: &str) -> Self {
+        Self { file: file.to_owned(), ..Self::default() }
+    }
+
+    /// Names the keys that are left in a table, apart from those that concern only the other tool.
+    fn report_unused_keys(&mut self, table: &Value, foreign: &[&str], location: &str) {
+        fn has_content(value: &Value) -> bool {
+            match value {
+                Value::Array(all) => all.iter().any(has_content),
+                Value::Object(all) => all.values().any(has_content),
+                other => !other.is_null(),
+            }
+        }
+        let mut keys = Vec::new();
+        for (key, value) in table
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| !foreign.contains(&key.as_str()))
+        {
+            let inner = value.as_object().into_iter().flatten().filter(|(_, it)| has_content(it));
+            keys.extend(inner.map(|(name, _)| format!("{key}.{name}")));
+            keys.extend((!value.is_object() && has_content(value)).then(|| key.clone()));
+        }
+        keys.retain(|it| !foreign.contains(&it.as_str()));
+        self.unused.extend((!keys.is_empty()).then(|| format!("{} {location}", keys.join(", "))));
+    }
+
+    /// Adds a process by its name.
+    fn add_process(&mut self, name: &str, command: Vec<String>) {
+        match name {
+            "web" | "app" => self.web = Some(command),
+            "release" => _ = self.tasks.insert(name.to_owned(), command),
+            _ if command.first().is_some_and(|it| has_word(it, &BACKING_SERVICES))
+                || has_word(name, &["console", "rake", "postdeploy"]) =>
+            {
+                self.unused.push(format!(
+                    "the process {name} of {}, {}",
+                    self.file,
+                    quote_command(&command)
+                ));
+            }
+            _ => _ = self.workers.insert(name.to_owned(), command),
+        }
+    }
+}
+
+/// A Procfile is no YAML: all text after the first colon is the command.
+fn procfile(project: &Project) -> Option<Declarations> {
+    let mut declared = Declarations::new(project.find("Procfile").first()?);
+    declared.runs_without_container = true;
+    match project.read(&declared.file) {
+        Err(reason) => declared.unused.push(reason),
+        Ok(text) => {
+            for (name, line) in text.lines().filter_map(|it| it.split_once(':')) {
+                command_args(&line.into())
+                    .into_iter()
+                    .for_each(|it| declared.add_process(name.trim(), it));
+            }
+        }
+    }
+    Some(declared)
+}
+
+/// Returns the names in files such as `.env.example`. Their values are made up, and often no valid syntax.
+fn example_variable_names(project: &Project) -> BTreeSet<String> {
+    let files = project
+        .0
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|it| it.file_name().into_string().ok());
+    let files = files.filter(|name| {
+        has_word(name, &["env"])
+            && has_word(name, &TEMPLATE_WORDS)
+            && !has_word(name, &["test", "dev", "development"])
+    });
+    let text = String::from_iter(files.filter_map(|it| project.read(&it).ok()));
+    let (mut names, mut open_quote) = (BTreeSet::new(), None);
+    for line in text.lines() {
+        match (open_quote, line.split_once('=')) {
+            (Some(quote), _) => open_quote = Some(quote).filter(|it| !line.contains(*it)),
+            (None, Some((name, value))) => {
+                names.insert(name.trim().trim_start_matches("export ").trim().to_owned());
+                let mut value = value.trim_start().chars();
+                open_quote = value
+                    .next()
+                    .filter(|first| "\"'".contains(*first) && !value.any(|c| c == *first));
+            }
+            (None, None) => {}
+        }
+    }
+    names
+}

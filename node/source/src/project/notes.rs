@@ -1,0 +1,121 @@
+//! Things that a person must know about a proposal. Those about this project are one list, and the stock sentences are comments in the file.
+
+use super::catalog::ProposalKind;
+use super::declarations::is_secret_name;
+use super::proposal::ServiceProposal;
+use super::setup::{SetupPlan, VARIABLES_FILE};
+
+/// Variables that the list names. The file and the JSON have all.
+const LISTED_VARIABLES_MAX: usize = 8;
+
+/// Variables that the file names, which must stay below the size of a `baton.toml`.
+const COMMENTED_VARIABLES_MAX: usize = 200;
+
+const NO_HEALTH_CHECK: &str = "a health check, so baton asks for /. Unless that page answers with 200 or redirects to a login, name another";
+
+fn in_one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+impl ServiceProposal {
+    fn stock_assumptions(&self) -> Vec<String> {
+        let writes = "the application writes only below the paths of `persist` and `writable`";
+        let has_code = self.kind() == ProposalKind::Process || self.merged.user.is_some();
+        self.merged.stock.iter().cloned().chain(has_code.then(|| writes.to_owned())).collect()
+    }
+
+    fn lacks_health_check(&self) -> bool {
+        self.merged.probe.is_none() && !self.merged.grpc && self.merged.statuses.is_empty()
+    }
+
+    /// Returns the choices that the files do not prove, and what the servers need.
+    pub fn assumptions(&self) -> Vec<String> {
+        [self.merged.assumes.clone(), self.stock_assumptions()].concat()
+    }
+
+    /// Returns what the files do not tell. Each text continues "baton does not know".
+    pub fn unknown(&self) -> Vec<String> {
+        let page = self.lacks_health_check().then(|| NO_HEALTH_CHECK.to_owned());
+        self.merged
+            .doubts_of_command
+            .iter()
+            .chain(&self.merged.unknown)
+            .cloned()
+            .chain(page)
+            .collect()
+    }
+
+    /// Returns faults of the project that would show in production.
+    pub fn warnings(&self) -> &[String] {
+        &self.merged.warns
+    }
+
+    /// Returns what baton has found in this project, the worst first.
+    pub fn notes(&self, setup: &SetupPlan) -> Vec<String> {
+        let all = &self.merged;
+        let unknown = all.doubts_of_command.iter().chain(&all.unknown);
+        let lines = (setup.warnings.iter().chain(&all.warns).cloned())
+            .chain(unknown.map(|doubt| format!("baton does not know {doubt}")))
+            .chain(self.variables_hint())
+            .chain(setup.reasons.iter().cloned())
+            .chain(all.assumes.iter().map(|choice| format!("assumed: {choice}")))
+            .chain(self.unused.iter().map(|thing| format!("not used: {thing}")));
+        let mut notes = Vec::new();
+        for line in lines.map(|line| in_one_line(&line)) {
+            notes.extend((!notes.contains(&line)).then_some(line));
+        }
+        notes
+    }
+
+    /// Returns the names of the variables, those of secrets first, because an application seldom starts without these.
+    fn sorted_variables(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.variables.iter().map(String::as_str));
+        names.sort_by_key(|name| {
+            let is_usual =
+                ["APP_KEY", "DATABASE_URL"].contains(name) || name.contains("SECRET_KEY");
+            (!is_usual, !is_secret_name(name))
+        });
+        names
+    }
+
+    fn variables_hint(&self) -> Option<String> {
+        let names = self.sorted_variables();
+        let more = names
+            .len()
+            .checked_sub(LISTED_VARIABLES_MAX + 1)
+            .map(|rest| format!(", and {} more that baton.toml lists", rest + 1));
+        let named = (!names.is_empty()).then(|| {
+            let first = Vec::from_iter(names.iter().take(LISTED_VARIABLES_MAX).copied()).join(", ");
+            format!(". The project names {first}{}", more.unwrap_or_default())
+        });
+        let required = self
+            .merged
+            .secrets
+            .as_deref()
+            .or(named.as_ref().map(|_| "the variables that it needs"))?;
+        Some(format!(
+            "write {required} into {VARIABLES_FILE}, with the values for production, and keep that file out of git{}",
+            named.unwrap_or_default()
+        ))
+    }
+
+    /// Returns the comments for the top of the file.
+    pub(super) fn comments(&self) -> String {
+        let mut lines =
+            Vec::from_iter(self.stock_assumptions().iter().map(|it| format!("Assumed: {it}.")));
+        lines.extend(
+            self.lacks_health_check().then(|| format!("baton does not know {NO_HEALTH_CHECK}.")),
+        );
+        let names = self.sorted_variables();
+        let names = Vec::from_iter(
+            names.into_iter().filter(|name| name.len() < 100).take(COMMENTED_VARIABLES_MAX),
+        );
+        if names.len() > LISTED_VARIABLES_MAX {
+            lines.push("The project names these variables:".to_owned());
+            lines.extend(
+                names.chunks(LISTED_VARIABLES_MAX).map(|row| format!("  {}", row.join(" "))),
+            );
+        }
+        lines.iter().map(|line| format!("# {}\n", in_one_line(line))).collect()
+    }
+}

@@ -1,0 +1,551 @@
+//! Proposals from what a project declares. That comes before what baton knows of its framework, and whatever is left over is named.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::limits::{TASKS_MAX, WORKERS_MAX};
+use baton_spec::container::check_variable;
+use regex_lite::Regex;
+
+use super::catalog::{FrameworkRule, ProposalKind};
+use super::data;
+use super::declarations::{
+    Declarations, has_word, join_paths, mask_passwords, parse_health_check, quote_command,
+};
+use super::files::{Project, is_shell_safe};
+use super::image::{DockerfileCandidate, PROXY_NAMES, Suitability};
+use super::proposal::ServiceProposal;
+use super::sanitize_name;
+use super::versions::{self, VersionChoice};
+use super::web_command::WebCommand;
+use crate::migrations;
+
+/// Arguments that `baton deploy` gives values.
+const PROVIDED_BUILD_ARGS: [&str; 2] = ["BATON_VERSION", "BATON_COMMIT"];
+
+/// Returns the line for a rule, in which `${` is no placeholder.
+fn command_line(args: &[String]) -> Option<String> {
+    let args = Vec::from_iter(args.iter().map(|it| it.replace("${", "$${")));
+    shlex::try_join(args.iter().map(String::as_str)).ok()
+}
+
+/// Like [`command_line`], with the programs of a virtual environment if the release has one.
+fn release_command_line(has_venv: bool, args: &[String]) -> Option<String> {
+    let is_outside_venv =
+        |executable: &str| executable.contains('/') || ["sh", "bash", "env"].contains(&executable);
+    match args {
+        [shell, option, text] if has_venv && shell == "sh" => command_line(&[
+            shell.clone(),
+            option.clone(),
+            format!("PATH=$PWD/venv/bin:$PATH; {text}"),
+        ]),
+        [program, rest @ ..] if has_venv && !is_outside_venv(program) => {
+            command_line(&[&[format!("venv/bin/{program}")], rest].concat())
+        }
+        _ => command_line(args),
+    }
+}
+
+fn is_url_path(text: &&String) -> bool {
+    text.starts_with('/')
+        && text
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "/._-?=&".contains(character))
+}
+
+impl ServiceProposal {
+    /// Returns the proposal for a Dockerfile. `framework` is the one for a plain process.
+    pub(super) fn for_image(
+        project: &Project,
+        chosen: DockerfileCandidate,
+        declared: &[Declarations],
+        framework: Option<Self>,
+    ) -> Self {
+        let DockerfileCandidate { mut build, dockerfile, stage, suitability: fitness, .. } = chosen;
+        let (file, context) = (build.dockerfile.clone(), build.context.clone().unwrap_or_default());
+        // What baton knows is about the top of the project.
+        let known = framework
+            .map(|it| it.merged)
+            .filter(|rule| {
+                context.is_empty()
+                    && (rule.kind != Some(ProposalKind::Files) || rule.user.is_some())
+            })
+            .unwrap_or_default();
+        let mut proposal = Self::default();
+        let all = &mut proposal.merged;
+        (all.name, all.kind) = (Some("a Dockerfile".to_owned()), Some(ProposalKind::Image));
+        (all.host, all.headers, all.deadline) =
+            (known.host.clone(), known.headers.clone(), known.deadline.clone());
+        all.secrets.clone_from(&known.secrets);
+        (all.warns, all.keeps_files) = (known.warns.clone(), known.keeps_files);
+        if let Suitability::Doubtful(reason) | Suitability::Unsuitable(reason) = fitness {
+            all.warns.push(format!("{file} {reason}"));
+        }
+        all.warns.extend(
+            dockerfile
+                .privileges
+                .iter()
+                .map(|option| format!("{file} has RUN {option}, which baton refuses")),
+        );
+
+        let for_production = || declared.iter().filter(|it| !it.is_for_development);
+        let web =
+            for_production().filter(|it| it.file != "Procfile").find_map(|it| it.web.as_ref());
+        let web = web.or(for_production()
+            .find_map(|it| it.web.as_ref())
+            .filter(|_| stage.command.is_none() && stage.entrypoint.is_none()));
+        all.run = web.and_then(|it| command_line(it));
+        let start = Vec::from_iter(
+            stage
+                .entrypoint
+                .iter()
+                .cloned()
+                .chain(web.map(|it| it.join(" ")).or(stage.command.clone())),
+        )
+        .join(" ");
+        let health_check_target = stage.health.as_deref().and_then(parse_health_check);
+        let port_in_command = Regex::new(r"(?:--port[= ]|\s-p ?|0\.0\.0\.0:|\s:)(\d{2,5})\b")
+            .ok()
+            .and_then(|regex| regex.captures(&start)?.get(1)?.as_str().parse().ok());
+        let image_ports = [
+            health_check_target.as_ref().and_then(|it| it.0),
+            port_in_command.filter(|port| stage.ports.is_empty() || stage.ports.contains(port)),
+            stage.ports.iter().copied().find(|it| *it != 443),
+            stage.env.get("PORT").and_then(|it| it.parse().ok()),
+            (has_word(&stage.base, &[&PROXY_NAMES[..], &["apache"]].concat())
+                && !stage.base.contains("unprivileged"))
+            .then_some(80),
+        ];
+        // Of several, the image knows best.
+        let declared_port = |declaration: &Declarations| {
+            declaration
+                .ports
+                .iter()
+                .find(|it| stage.ports.contains(it))
+                .or(declaration.ports.first())
+                .copied()
+        };
+        let port =
+            for_production().find_map(declared_port).or(image_ports.into_iter().flatten().next());
+        let guessed_port = declared
+            .iter()
+            .find_map(|it| Some((declared_port(it)?, &it.file)))
+            .filter(|_| port.is_none());
+        all.assumes.extend(guessed_port.map(|(port, file)| {
+            format!("the image listens at port {port}, as the one of {file} does")
+        }));
+        let port = port.or(guessed_port.map(|it| it.0)).filter(|it| *it > 0);
+        all.port = port.map(|it| it.to_string());
+        if port.is_none() {
+            all.env.insert("PORT".to_owned(), "${port}".to_owned());
+            all.unknown.push("the port at which the image listens. Unless it reads the variable PORT, set port under [container]".to_owned());
+        }
+        if let Some(port) = port.filter(|_| start.contains("$PORT") || start.contains("${PORT")) {
+            all.env.insert("PORT".to_owned(), port.to_string());
+        }
+        if has_word(&stage.base, &["fpm"]) && port.is_none_or(|it| it == 9000) {
+            all.warns.push(format!("{file} begins with PHP-FPM, which speaks no HTTP. The image needs a web server, too"));
+        }
+        let probe = declared
+            .iter()
+            .filter_map(|it| it.probe.as_ref())
+            .chain(health_check_target.as_ref().map(|it| &it.1))
+            .find(is_url_path);
+        all.probe = probe
+            .cloned()
+            .or(known.probe.clone())
+            .or((port == Some(80) && has_word(&stage.base, &PROXY_NAMES)).then(|| "/".to_owned()));
+        proposal.unused.extend(stage.health.iter().filter(|_| health_check_target.is_none()).map(
+            |check| format!("HEALTHCHECK {} of {file}", quote_command(std::slice::from_ref(check))),
+        ));
+        proposal.unused.extend(
+            stage
+                .ports
+                .iter()
+                .filter(|it| Some(**it) != port)
+                .map(|port| format!("EXPOSE {port} of {file}")),
+        );
+
+        for declaration in declared {
+            let others = declaration.ports.iter().filter(|it| Some(**it) != port).collect_set();
+            proposal.unused.extend(
+                others.iter().map(|port| format!("the port {port} of {}", declaration.file)),
+            );
+        }
+
+        let scripts = start_scripts(project, &context, &start);
+        // The lines of a Procfile are whole commands, and would become arguments of an entry point.
+        let entry = stage.entrypoint.as_ref().filter(|entrypoint| {
+            !entrypoint.is_empty() && !has_word(entrypoint, &["tini", "init", "env"])
+        });
+        let ignores_arguments = entry.is_some_and(|entrypoint| {
+            let script = start_scripts(project, &context, entrypoint);
+            !["$@", "${@", "$*", "$1", "${1"].iter().any(|all| script.contains(all))
+        });
+        // The commands of the other files were written for that entry point.
+        let has_arguments = for_production().any(|declaration| {
+            !declaration.runs_without_container
+                && declaration.workers.len() + declaration.tasks.len() > 0
+        });
+        proposal.bypasses_entrypoint = ignores_arguments && !has_arguments;
+        // An image may start the lines of its Procfile itself.
+        let has_manager =
+            has_word(&scripts, &["Procfile", "foreman", "honcho", "overmind", "hivemind"]);
+        proposal.merge_commands(
+            declared,
+            |declaration| {
+                !(declaration.is_for_development
+                    || has_manager && declaration.runs_without_container)
+            },
+            command_line,
+        );
+        for declaration in declared {
+            proposal.unused.extend(declaration.web.iter().filter(|it| Some(*it) != web).map(
+                |command| format!("the command {} of {}", quote_command(command), declaration.file),
+            ));
+        }
+        proposal.choose_persist_paths(
+            project,
+            declared,
+            &known,
+            (&stage.volumes, stage.directory.as_deref()),
+        );
+        proposal.note_undeclared_steps(&project.0.join(&context), &known, &scripts);
+        let steps = String::from_iter(
+            dockerfile
+                .text()
+                .lines()
+                .filter(|it| !it.trim_start().starts_with('#'))
+                .flat_map(|it| [it, "\n"]),
+        );
+        if !has_word(
+            &steps,
+            &["node", "nodejs", "npm", "pnpm", "yarn", "bun", "deno", "precompile"],
+        ) {
+            let lists = project.find(
+                &["package.json", "*/package.json"]
+                    .map(|it| join_paths(&context, it).unwrap_or_default())
+                    .join(" "),
+            );
+            let built = lists
+                .iter()
+                .find(|manifest| project.read(manifest).is_ok_and(|it| it.contains("\"build\"")));
+            proposal.merged.unknown.extend(built.map(|manifest| format!("whether the image needs what {manifest} builds. {file} has no such step, and baton runs none before it")));
+        }
+
+        build.args.retain(|name, value| {
+            value.as_ref().is_some_and(|it| !it.is_empty()) && dockerfile.args.contains_key(name)
+        });
+        let unset_args = dockerfile.args.iter().filter(|(name, has_default)| {
+            !**has_default
+                && !build.args.contains_key(*name)
+                && !PROVIDED_BUILD_ARGS.contains(&name.as_str())
+        });
+        let unset_args = Vec::from_iter(unset_args.map(|(name, _)| name.as_str())).join(", ");
+        proposal.merged.unknown.extend((!unset_args.is_empty()).then(|| {
+            format!(
+                "values for ARG {unset_args}. If the build needs one, add it to args under [build]"
+            )
+        }));
+        let secrets = Vec::from_iter(dockerfile.secrets()).join(", ");
+        proposal.merged.assumes.extend((!secrets.is_empty()).then(|| {
+            format!(
+                "the build reads the secrets {secrets}. To give it one: baton env set NAME --build"
+            )
+        }));
+        let last =
+            stage.name.filter(|_| build.target.is_none() && dockerfile.stage_names().len() > 1);
+        proposal.merged.stock.extend(last.map(|stage_name| format!("the last stage, {stage_name}, is the one for production. Name another as target under [build]")));
+        proposal.merged.stock.push(format!("a server builds {file}. For a plain process, delete this file, and run: baton new --dockerfile none"));
+        proposal.image = Some(build);
+        proposal.merge_variables(declared);
+        proposal
+    }
+
+    /// Adds what a project declares to the proposal of its framework. Only a Procfile and `app.json` have commands for such a release.
+    pub(super) fn apply_declarations(
+        &mut self,
+        project: &Project,
+        declared: &[Declarations],
+        skipped: &[DockerfileCandidate],
+    ) {
+        let health = skipped.iter().find_map(|it| it.stage.health.as_deref());
+        let mut probes = declared
+            .iter()
+            .filter_map(|it| it.probe.clone())
+            .chain(health.and_then(parse_health_check).map(|it| it.1));
+        self.merged.probe =
+            probes.find(|it| is_url_path(&it) && it != "/").or(self.merged.probe.take());
+        self.merged.warns.append(&mut self.merged.warns_without_image);
+        let has_venv = self.has_venv();
+        self.merge_commands(
+            declared,
+            |declaration| declaration.runs_without_container,
+            |args| release_command_line(has_venv, args),
+        );
+        let lines = declared
+            .iter()
+            .filter(|it| it.runs_without_container)
+            .flat_map(|it| it.workers.keys().chain(it.tasks.keys()));
+        if let (Some(output), Some(names)) =
+            (&self.merged.output, lines.cloned().reduce(|all, next| format!("{all}, {next}")))
+        {
+            self.merged.unknown.push(format!("whether the release has the programs for {names}. It has only what the build writes into {output}"));
+        }
+        let rejection = WebCommand::from_declarations(declared)
+            .and_then(|web| self.use_web_command(project, &web).err());
+        for Declarations { file, web, runs_without_container: is_for_process, .. } in declared {
+            let reason = if *is_for_process {
+                rejection.map(|reason| format!(", {reason}"))
+            } else {
+                Some(String::new())
+            };
+            self.unused.extend(web.iter().zip(reason).map(|(command, reason)| {
+                format!("the command {} of {file}{reason}", quote_command(command))
+            }));
+        }
+        self.merge_variables(declared);
+    }
+
+    fn has_venv(&self) -> bool {
+        self.merged.results.iter().any(|it| it == "/venv")
+    }
+
+    /// Returns the line for a declared command in this release.
+    pub(super) fn release_command_line(&self, args: &[String]) -> Option<String> {
+        release_command_line(self.has_venv(), args)
+    }
+
+    /// Gives each tool the version that the project declares, also by the images of the Dockerfiles that are `skipped` over.
+    pub(super) fn choose_versions(&mut self, project: &Project, skipped: &[DockerfileCandidate]) {
+        let images = Vec::from_iter(skipped.iter().flat_map(|it| it.dockerfile.bases()));
+        for tool in self.merged.runtime.clone().collect_set() {
+            let VersionChoice { version, source, unused } =
+                versions::choose(project, tool, &images);
+            let name = tool.name();
+            self.unused.extend(unused);
+            match source {
+                Some(declared) => self.features.push(format!("{name} {version} ({declared})")),
+                None => self.merged.stock.push(format!(
+                    "{name} {version} fits, as the project names no version. See [runtime]"
+                )),
+            }
+            self.versions.insert(tool, version);
+        }
+    }
+
+    /// Takes the workers and the tasks of the first file that has any. They replace those of the framework that run the same program.
+    fn merge_commands(
+        &mut self,
+        declared: &[Declarations],
+        is_applicable: impl Fn(&Declarations) -> bool,
+        line: impl Fn(&[String]) -> Option<String>,
+    ) {
+        type Commands = fn(&Declarations) -> &BTreeMap<String, Vec<String>>;
+        let kinds: [(_, _, Commands, _); 2] = [
+            ("worker", &mut self.merged.workers, |it| &it.workers, WORKERS_MAX),
+            ("release command", &mut self.merged.tasks, |it| &it.tasks, TASKS_MAX),
+        ];
+        for (kind, commands, commands_of, max_count) in kinds {
+            let first = declared.iter().find(|it| is_applicable(it) && !commands_of(it).is_empty());
+            let taken = first.map(commands_of).cloned().unwrap_or_default();
+            let text = Vec::from_iter(taken.values().map(|it| it.join(" "))).join(" ");
+            self.merged.jobs.retain(|name, _| !has_word(&text, &[name]));
+            commands.retain(|name, _| {
+                // A process for Celery's beat replaces no worker of Celery.
+                let is_replaced =
+                    has_word(&text, &[name]) && (name != "celery" || has_word(&text, &["worker"]));
+                let has_beat = name == "beat" && text.split(' ').any(|word| word == "-B");
+                !is_replaced && !has_beat && (name != "migrate" || taken.is_empty())
+            });
+            for (file, (name, args)) in declared.iter().flat_map(|declaration| {
+                commands_of(declaration).iter().map(move |command| (declaration, command))
+            }) {
+                let is_first = first.is_some_and(|it| std::ptr::eq(it, file));
+                match sanitize_name(name).zip(line(args)).filter(|(name, _)| {
+                    is_first && commands.len() < max_count && !commands.contains_key(name)
+                }) {
+                    Some((sanitized_name, line)) => {
+                        let env = file.worker_env.get(name).into_iter().flatten();
+                        let env = env.filter(|(name, value)| check_variable(name, value).is_ok());
+                        let env =
+                            env.map(|(name, value)| (name.clone(), value.replace("${", "$${")));
+                        self.worker_env.entry(sanitized_name.clone()).or_default().extend(env);
+                        commands.insert(sanitized_name, line);
+                    }
+                    None if !is_first && taken.values().any(|it| it == args) => {}
+                    None => self.unused.push(format!(
+                        "the {kind} {} of {}",
+                        quote_command(args),
+                        file.file
+                    )),
+                }
+            }
+            self.features.extend(first.map(|declaration| match taken.len() {
+                1 => format!("a {kind} ({})", declaration.file),
+                _ => format!(
+                    "the {kind}s {} ({})",
+                    Vec::from_iter(taken.keys().map(String::as_str)).join(" and "),
+                    declaration.file
+                ),
+            }));
+        }
+    }
+
+    /// Chooses the paths of `persist` beside the `volumes` of an image, which has this working `directory`.
+    fn choose_persist_paths(
+        &mut self,
+        project: &Project,
+        declared: &[Declarations],
+        known: &FrameworkRule,
+        (volumes, directory): (&[String], Option<&str>),
+    ) {
+        let mut kept = volumes.to_vec();
+        let is_in =
+            |kept: &[String], path: &str| kept.iter().any(|it| Path::new(path).starts_with(it));
+        for declaration in declared {
+            for path in declaration.volumes.iter().filter(|it| !is_in(volumes, it)) {
+                match declaration.is_for_development || !is_shell_safe(path) {
+                    true if data::has_data_dir_name(path) => {
+                        self.merged.keeps_files = true;
+                        self.merged.unknown.push(format!("whether the service keeps data in {path}, as it does with {} for development. If so, add that to --persist, or each start loses the data", declaration.file));
+                    }
+                    true => self.unused.push(format!(
+                        "the volume {path} of {}, which is for development",
+                        declaration.file
+                    )),
+                    false if data::hides_code(project, path, directory) => {
+                        self.unused.push(data::hides_code_note(path, &declaration.file));
+                    }
+                    false => kept.extend((!is_in(&kept, path)).then(|| path.clone())),
+                }
+            }
+        }
+        let mut ignored = data::ignored_data_dirs(project);
+        ignored.retain(|path| project.0.join(path).is_dir() && !known.persist.contains(path));
+        ignored.dedup();
+        let guessed = known
+            .persist
+            .iter()
+            .chain(&ignored)
+            .filter(|path| kept.is_empty() && !has_word(path, &["log", "logs", "env", "php"]))
+            .filter(|path| !data::has_code(project, path));
+        let (files, directories): (Vec<_>, Vec<_>) =
+            guessed.partition(|it| Path::new(it).extension().is_some());
+        kept.extend(
+            directories
+                .iter()
+                .filter_map(|path| Some(format!("/{}", join_paths(directory?, path)?))),
+        );
+        let lost = files.iter().map(|file| format!("the application may keep its data in the file {file}, and a container keeps only directories. Put it into one, and add that to --persist"));
+        self.merged.warns.extend(lost);
+        for declaration in declared {
+            for path in declaration.unsupported_volumes.iter().filter(|it| !is_in(&kept, it)) {
+                self.merged.keeps_files = true;
+                self.merged.warns.push(format!("{} keeps data in {path}, and a container keeps only directories with plain names. Put the data into one, and add that to --persist", declaration.file));
+            }
+        }
+        // Such a variable tells the application where its volume is.
+        let values = declared.iter().filter(|it| !it.is_for_development).flat_map(|it| &it.env);
+        for (name, value) in values.filter_map(|(name, it)| Some((name, it.as_ref()?))) {
+            let path = value
+                .find('/')
+                .and_then(|at| join_paths("", value.get(at..)?))
+                .map(|it| format!("/{it}"));
+            let is_port = name == "PORT" && self.merged.port.as_ref() == Some(value);
+            if is_shell_safe(name)
+                && is_shell_safe(value)
+                && (is_port || path.is_some_and(|it| is_in(&kept, &it)))
+            {
+                self.merged.env.entry(name.clone()).or_insert_with(|| value.clone());
+            }
+        }
+        self.merged.keeps_files |= !kept.is_empty() || !files.is_empty();
+        match kept.as_slice() {
+            [] => self.merged.stock.push("the service keeps no data in files: each start loses all that it has written. Name directories with data in --persist".to_owned()),
+            kept => self.merged.assumes.push(format!("all data lies in {}. Each start loses other files; name their directories in --persist", kept.join(", "))),
+        }
+        self.merged.persist = kept.into_iter().skip(volumes.len()).collect();
+    }
+
+    /// Names the steps that an image may need, and that nothing declares. `scripts` is the text of what it starts.
+    fn note_undeclared_steps(&mut self, context: &Path, known: &FrameworkRule, scripts: &str) {
+        let example = |command: &String| format!(" such as `{}`", command.replace("venv/bin/", ""));
+        let (task, directory) = (known.tasks.values().next(), migrations::find_directory(context));
+        let doubt = format!(
+            "whether {}. Unless the image does that at its start, add a [[task]]{}",
+            directory.as_ref().map_or("a database must be migrated".to_owned(), |path| format!(
+                "anything applies the migrations in {path}"
+            )),
+            task.map(example).unwrap_or_default()
+        );
+        match (self.merged.tasks.is_empty(), migrations::is_migration_command(scripts)) {
+            (true, true) => self
+                .merged
+                .assumes
+                .push("the image migrates its database itself, at each start".to_owned()),
+            (true, false) if task.is_some() || directory.is_some() => {
+                self.merged.unknown.push(doubt)
+            }
+            (true, false) => self
+                .merged
+                .stock
+                .push("no database must be migrated. Otherwise add a [[task]]".to_owned()),
+            (false, _) => {}
+        }
+        for command in known.jobs.values().filter(|_| !scripts.contains("schedule")) {
+            self.merged.unknown.push(format!("whether the image runs the schedule itself. Otherwise add a [[job]] for each minute{}", example(command)));
+        }
+        for (name, command) in known
+            .workers
+            .iter()
+            .filter(|(name, _)| self.merged.workers.is_empty() && !scripts.contains(*name))
+        {
+            self.merged.unknown.push(format!(
+                "whether the image runs {name} itself. Otherwise add a [[worker]]{}",
+                example(command)
+            ));
+        }
+    }
+
+    fn merge_variables(&mut self, declared: &[Declarations]) {
+        let is_name = |name: &&String| {
+            !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+        };
+        for (name, value) in declared.iter().flat_map(|it| &it.settings) {
+            match is_name(&name) && check_variable(name, value).is_ok() && name != "PORT" {
+                true => _ = self.merged.env.insert(name.clone(), value.replace("${", "$${")),
+                false => self.unused.push(format!("the value of {name:?} in app.json")),
+            }
+        }
+        let commands =
+            self.merged.workers.values().chain(self.merged.tasks.values()).chain(&self.merged.run);
+        let secret_warnings = Vec::from_iter(commands.filter(|line| mask_passwords(line) != **line).map(|line| {
+            let command = quote_command(std::slice::from_ref(line));
+            format!(
+                "the command {command} has a secret, and so has baton.toml. Let it read a variable"
+            )
+        }));
+        self.merged.warns.extend(secret_warnings);
+        self.random_variables
+            .extend(declared.iter().flat_map(|it| &it.random_variables).filter(is_name).cloned());
+        let names = declared.iter().flat_map(|it| it.env.keys()).filter(is_name);
+        self.variables.extend(names.filter(|it| !self.merged.env.contains_key(*it)).cloned());
+        self.unused.extend(declared.iter().flat_map(|it| it.unused.clone()));
+    }
+}
+
+/// Returns a command, with the text of the project's scripts that it names.
+fn start_scripts(project: &Project, context: &str, command: &str) -> String {
+    let scripts = command
+        .split_whitespace()
+        .filter(|it| it.contains(['/', '.']) && is_shell_safe(it))
+        .filter_map(|word| {
+            let name = word.rsplit('/').next()?;
+            let patterns = ["", "*/", "*/*/"]
+                .map(|prefix| join_paths(context, &format!("{prefix}{name}")).unwrap_or_default());
+            project.read(project.find(&patterns.join(" ")).first()?).ok()
+        });
+    [command.to_owned()].into_iter().chain(scripts).collect::<Vec<_>>().join("\n")
+}

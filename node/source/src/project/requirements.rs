@@ -1,0 +1,67 @@
+//! Needs that follow from the manifests and the directories of a project, whatever its framework is.
+
+use super::catalog::ProposalKind;
+use super::dependencies::Dependencies;
+use super::files::Project;
+use super::proposal::ServiceProposal;
+use crate::composer::PhpRequirements;
+use crate::migrations;
+
+/// Releases of Debian, each with its PHP.
+const DEBIAN_PHP: [(&str, &str); 2] = [("12", "8.2"), ("13", "8.4")];
+
+impl ServiceProposal {
+    /// Warns of a SQLite driver, unless the database is known and kept.
+    pub(super) fn warn_of_sqlite(&mut self, project: &Project) {
+        let dependencies = Dependencies::read(project);
+        let is_static = self.is_static();
+        let Some(driver) =
+            dependencies.sqlite_driver().filter(|_| !self.merged.each_server && !is_static)
+        else {
+            return;
+        };
+        let remedy = match self.kind() {
+            ProposalKind::Image => {
+                "Each start of a container loses its files, so put the database into a volume, or into a directory of --persist"
+            }
+            _ if !self.merged.persist.is_empty() => {
+                "A release is read-only, so the database must lie in a path of --persist"
+            }
+            ProposalKind::Process | ProposalKind::Files => {
+                "A release is read-only, so add the database or its directory to --persist"
+            }
+        };
+        let has_choice = dependencies.has_server_driver();
+        self.merged.keeps_files |= !has_choice;
+        let condition = if has_choice { ", if it is used in production" } else { "" };
+        self.merged
+            .warns
+            .insert(0, format!("the project has a SQLite driver, {driver}. {remedy}{condition}"));
+    }
+
+    /// Adds the extensions of PHP to the packages, and names its version.
+    pub(super) fn require_php(&mut self, project: &Project) {
+        if self.kind() != ProposalKind::Files || self.merged.user.is_none() {
+            return;
+        }
+        let requirements = PhpRequirements::read(&project.0);
+        self.merged.packages.extend(requirements.packages.iter().cloned());
+        let Some(range) = &requirements.php else { return };
+        self.features.push(format!("PHP {range} (composer.json)"));
+        let mismatches = DEBIAN_PHP.iter().filter(|(_, php)| !requirements.accepts(php));
+        let mismatches =
+            Vec::from_iter(mismatches.map(|(debian, php)| format!("Debian {debian} has {php}")));
+        self.merged.warns.extend((!mismatches.is_empty()).then(|| {
+            format!("composer.json needs PHP {range}, and {}. On such a server, install a fitting PHP-FPM before you create the group", mismatches.join(", and "))
+        }));
+    }
+
+    /// Names the migrations that no command applies.
+    pub(super) fn warn_of_migrations(&mut self, project: &Project) {
+        let is_static = self.is_static();
+        let is_done = !self.merged.tasks.is_empty()
+            || self.merged.run.as_deref().is_some_and(migrations::is_migration_command);
+        let directory = migrations::find_directory(&project.0).filter(|_| !is_static && !is_done);
+        self.merged.warns.extend(directory.as_deref().map(migrations::warning));
+    }
+}

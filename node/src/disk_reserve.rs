@@ -1,0 +1,82 @@
+//! Reserve on the disk of the data directory, with which a rollback goes on when that disk is full. It is given up piece by piece,
+//! because whatever has filled the disk may take each freed byte.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use baton_files::access::FileAccess;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+const PIECES: u32 = 32;
+const PIECE_BYTES: u64 = 256 * 1024;
+
+/// Room for one step of a rollout: some entries of the state, units, links and the files of a balancer.
+const STEP_BYTES: u64 = 2 * PIECE_BYTES;
+const STEP_INODES: u64 = 8;
+
+/// Free space and inodes from which the reserve is filled.
+const AMPLE_BYTES: u64 = 4 * PIECES as u64 * PIECE_BYTES;
+const AMPLE_INODES: u64 = 4 * PIECES as u64;
+
+/// Directory with the pieces.
+#[derive(Clone)]
+pub(crate) struct DiskReserve(PathBuf);
+
+impl DiskReserve {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self(data_dir.join("reserve"))
+    }
+
+    /// Fills the reserve if the disk has ample room. The first piece comes last, and is given up first. Blocks.
+    pub(crate) fn fill(&self) -> io::Result<()> {
+        if self.piece_path(0).exists() {
+            return Ok(());
+        }
+        FileAccess::Private.ensure_directory(&self.0)?;
+        if self.has_free(AMPLE_BYTES, AMPLE_INODES) {
+            (0..PIECES)
+                .rev()
+                .try_for_each(|number| allocate(&self.piece_path(number), PIECE_BYTES))?;
+        }
+        Ok(())
+    }
+
+    /// Gives up pieces until there is room for a step. Blocks.
+    pub(crate) fn make_room(&self) {
+        while self.needs_space() && self.release_piece() {}
+    }
+
+    /// Gives up one piece, and returns whether there was one.
+    pub(crate) fn release_piece(&self) -> bool {
+        (0..PIECES).any(|number| fs::remove_file(self.piece_path(number)).is_ok())
+    }
+
+    fn needs_space(&self) -> bool {
+        if self.has_free(STEP_BYTES, STEP_INODES) {
+            return false;
+        }
+        // A file system may have further blocks for root.
+        let trial = self.0.join("trial");
+        let allocated = allocate(&trial, STEP_BYTES);
+        let _ = fs::remove_file(trial);
+        allocated.is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+            || !self.has_free(0, STEP_INODES)
+    }
+
+    fn has_free(&self, bytes: u64, inodes: u64) -> bool {
+        statvfs(&self.0).ok().is_none_or(|disk| {
+            disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes
+                && (disk.f_files == 0 || disk.f_favail >= inodes)
+        })
+    }
+
+    fn piece_path(&self, number: u32) -> PathBuf {
+        self.0.join(number.to_string())
+    }
+}
+
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    let file: File = FileAccess::Private.open_or_create(path)?;
+    Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?)
+}

@@ -1,0 +1,130 @@
+//! Addresses of this machine while the daemon runs, and other machines with the key of this node.
+//!
+//! A disk that appears at another address has moved there, or was copied. It is a copy if the key still answers at the old
+//! address. The copy then ends, so that the original keeps its place.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use baton_base::id::NodeId;
+use baton_mesh::membership::NodeAddress;
+use baton_protocol::node::Input;
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{Driver, NodeError, local_addresses};
+use baton_host::connection::identify_node;
+use baton_host::store::write_atomically;
+
+/// File in the data directory with the addresses at which this node has run last, one in a line. Older daemons ignore it.
+const ADDRESSES_FILE: &str = "addresses";
+
+/// Interval at which the addresses of this machine are read, and the former ones are tried.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Time for which a node tries its former addresses. The original may have been off while its disk was copied.
+const FORMER_ADDRESS_RETENTION: Duration = Duration::from_secs(600);
+
+/// Addresses at which an earlier daemon of this data directory has run.
+pub(super) struct AddressHistory {
+    file: PathBuf,
+    node: NodeId,
+    earlier: Vec<NodeAddress>,
+}
+
+impl AddressHistory {
+    /// Reads the addresses. This node must not listen yet, or it would find itself.
+    ///
+    /// # Errors
+    /// The original of this disk runs.
+    pub(super) async fn load(data_dir: &Path, node: NodeId) -> Result<Self, NodeError> {
+        let file = data_dir.join(ADDRESSES_FILE);
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let earlier = Vec::from_iter(text.lines().filter_map(|line| line.parse().ok()));
+        match find_twin(node, &earlier, &[]).await {
+            Some(original) => Err(NodeError::CopiedDataDir { original }),
+            None => Ok(Self { file, node, earlier }),
+        }
+    }
+
+    /// Keeps the file up to date. Returns only if the original comes back at a former address.
+    pub(super) async fn watch(
+        mut self,
+        current_rx: watch::Receiver<Vec<NodeAddress>>,
+        listening: Vec<SocketAddr>,
+    ) -> NodeError {
+        let (started, mut written) = (Instant::now(), self.earlier.clone());
+        loop {
+            let current = current_rx.borrow().clone();
+            self.earlier.retain(|address| {
+                !current.contains(address) && started.elapsed() < FORMER_ADDRESS_RETENTION
+            });
+            let all = [current, self.earlier.clone()].concat();
+            if all != written && self.write(&all) {
+                written = all;
+            }
+            if let Some(original) = find_twin(self.node, &self.earlier, &listening).await {
+                return NodeError::CopiedDataDir { original };
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn write(&self, addresses: &[NodeAddress]) -> bool {
+        let text = String::from_iter(addresses.iter().map(|it| format!("{it}\n")));
+        write_atomically(&self.file, text.as_bytes()).is_ok() // a full disk has its own message
+    }
+}
+
+/// Returns the first of these addresses at which a daemon on another machine, or at another port, proves the key of `node`.
+async fn find_twin(
+    node: NodeId,
+    addresses: &[NodeAddress],
+    listening: &[SocketAddr],
+) -> Option<NodeAddress> {
+    let responses = join_all(addresses.iter().map(|it| identify_node(it.as_str()))).await;
+    let is_twin = |response: Option<(NodeId, SocketAddr)>| {
+        response.is_some_and(|(found, at)| {
+            found == node && !local_addresses::is_listened_on(at, listening)
+        })
+    };
+    addresses
+        .iter()
+        .zip(responses)
+        .find(|(_, response)| is_twin(*response))
+        .map(|(it, _)| it.clone())
+}
+
+impl Driver {
+    /// Tells the node if this machine has got other addresses.
+    pub(super) fn update_addresses(&mut self) {
+        let config = self.node.config();
+        let found =
+            local_addresses::discover(self.resources.net.listen_addresses(), &config.bootstrap);
+        // Without any network, the last addresses are the best guess.
+        let is_offline = found.iter().all(local_addresses::is_loopback);
+        if self.config.advertise.is_empty() && found != config.addresses && !is_offline {
+            let reached_at = Vec::from_iter(found.iter().map(NodeAddress::as_str)).join(" ");
+            tracing::info!(reached_at, "this server has other addresses now");
+            self.addresses.send_replace(found.clone());
+            self.feed(Input::Addresses(found));
+        }
+    }
+
+    /// Looks for another daemon with the key of this node.
+    pub(super) fn start_twin_search(&self, addresses: Vec<NodeAddress>) {
+        let (node, result_tx) = (self.node.id(), self.result_tx.clone());
+        let listening = self.resources.net.listen_addresses().to_vec();
+        tokio::spawn(async move {
+            let twin = find_twin(node, &addresses, &listening).await;
+            if let Some(twin) = &twin {
+                tracing::error!(
+                    "a copy of this server runs at {twin}, and the mesh takes it for this one. On the copy: systemctl disable --now baton"
+                );
+            }
+            let _ = result_tx.send(Input::TwinSearchDone { is_found: twin.is_some() }).await;
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! Work beside the services that takes a while: tasks, runs of jobs, and the end of a removed group.
+
+use std::sync::Arc;
+
+use baton_base::id::GroupName;
+use baton_protocol::node::Input;
+use baton_rollout::agent::jobs::JobAction;
+use baton_rollout::agent::task::TaskAction;
+use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
+use baton_rollout::slot::Slot;
+
+use super::{Driver, active_slot};
+use baton_host::clock;
+use baton_service::leftovers;
+use baton_service::services::Services;
+
+impl Driver {
+    /// Runs a task of a release, or finds out how it has ended.
+    pub(super) fn run_task(&self, action: TaskAction) {
+        let (TaskAction::Start(_, run) | TaskAction::Find(_, run)) = &action;
+        let slot = active_slot(&self.node, clock::now(), &run.group);
+        self.spawn_work(move |services| async move {
+            let (permit, outcome) = services.run_task(action, slot).await;
+            Input::TaskEnded(permit, outcome)
+        });
+    }
+
+    /// Runs a job, or finds out how its run has ended.
+    pub(super) fn run_job(&self, action: JobAction) {
+        let (JobAction::Start(id, _) | JobAction::Find(id, _)) = &action;
+        let (id, slot) = (id.clone(), active_slot(&self.node, clock::now(), &id.group));
+        let result_tx = self.result_tx.clone();
+        self.spawn_work(move |services| async move {
+            let outcome = services.run_job(action, slot).await;
+            // Once the log has the end of the run, only this keeps its release on the disk.
+            let _ = result_tx.send(Input::Leftovers(services.leftovers().list())).await;
+            Input::JobEnded(id, outcome)
+        });
+    }
+
+    /// Tells the node what earlier runs of jobs have left, and from then on each change. This comes before any release can be deleted.
+    pub(super) fn watch_leftovers(&mut self) {
+        let (mut leftovers, result_tx) =
+            (self.resources.services.leftovers(), self.result_tx.clone());
+        let mut reported = leftovers.list();
+        self.feed(Input::Leftovers(reported.clone()));
+        tokio::spawn(async move {
+            while !result_tx.is_closed() {
+                tokio::time::sleep(leftovers::POLL_INTERVAL).await;
+                // The end of a run may have told the node of leftovers that were gone a moment later.
+                let before = leftovers.list();
+                leftovers.reap().await;
+                let now = leftovers.list();
+                if now != reported || now != before {
+                    let _ = result_tx.send(Input::Leftovers(now.clone())).await;
+                }
+                reported = now;
+            }
+        });
+    }
+
+    /// Tells the node how far its balancer has closed the sites of a group. baton closes none of HAProxy.
+    pub(super) fn report_site_closure(
+        &mut self,
+        group: &GroupName,
+        closure: Option<ClosureReport>,
+    ) {
+        let behind_haproxy = self
+            .node
+            .cluster()
+            .groups()
+            .get(group)
+            .filter(|_| self.config.balancer.backends.contains_key(group));
+        let closure =
+            closure.or_else(|| Some((behind_haproxy?.maintenance()?.id, SiteClosure::Incomplete)));
+        if self.node.agent().closure(group) != closure {
+            self.feed(Input::Closure(group.clone(), closure));
+        }
+    }
+
+    /// Stops the workers that an order forbids.
+    pub(super) fn limit_workers(&self, group: GroupName, limit: WorkerLimits) {
+        let (work, result_tx) =
+            (self.resources.services.limit_workers(&group, limit), self.result_tx.clone());
+        tokio::spawn(async move {
+            work.await?;
+            result_tx.send(Input::WorkersLimited(group, limit)).await.ok()
+        });
+    }
+
+    /// Stops the service of a removed group for good.
+    pub(super) fn clear_group(&mut self, group: GroupName) {
+        let instances = Slot::BOTH.map(|slot| self.instances.remove(&slot.with_name(&group)));
+        self.spawn_work(move |services| async move {
+            // An instance may be in the middle of a start, and would write its unit again.
+            for instance in instances.into_iter().flatten() {
+                instance.abort().await;
+            }
+            let remains = services.remove_service(&group).await;
+            Input::Cleared(group, remains)
+        });
+    }
+
+    /// Gives the node the result of some work.
+    pub(super) fn handle_result(&mut self, result: Input) {
+        let cleared =
+            if let Input::Cleared(group, _) = &result { Some(group.clone()) } else { None };
+        self.feed(result);
+        // A person may create the group anew.
+        if let Some(group) = cleared {
+            self.instances.extend(self.resources.services.start_group(&group, &self.service_tx));
+        }
+    }
+
+    fn spawn_work<F>(&self, work: impl FnOnce(Arc<Services>) -> F)
+    where
+        F: Future<Output = Input> + Send + 'static,
+    {
+        let (work, result_tx) =
+            (work(Arc::clone(&self.resources.services)), self.result_tx.clone());
+        tokio::spawn(async move { result_tx.send(work.await).await.is_ok() });
+    }
+}

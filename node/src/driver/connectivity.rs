@@ -1,0 +1,78 @@
+//! Reasons why this node has no contact with the mesh, for people: addresses that cannot be reached, and the
+//! mesh's refusal to admit the node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Addresses that are remembered: as many as a node uses to find the mesh.
+const ADDRESSES_MAX: usize = 64;
+
+/// Time after which an unanswered dial is reported. This is before its timeout, because people wait for the
+/// reason.
+const DIAL_REPORT_DELAY: Duration = Duration::from_secs(3);
+
+/// Reasons why the node has no contact with the mesh. Clones share the same data.
+#[derive(Clone, Default)]
+pub struct Connectivity(Arc<Mutex<ConnectivityState>>);
+
+#[derive(Default)]
+struct ConnectivityState {
+    dials: BTreeMap<String, DialAttempts>,
+    rejection: Option<String>,
+}
+
+/// Dials of one address since it was last reached.
+struct DialAttempts {
+    since: Instant,
+    failure: Option<String>,
+}
+
+impl Connectivity {
+    pub(super) fn record_dial(&self, address: &str) {
+        let dials = &mut self.lock().dials;
+        if dials.len() >= ADDRESSES_MAX {
+            // Some addresses are of removed nodes. The others are dialed again within seconds.
+            dials.clear();
+        }
+        let first = || DialAttempts { since: Instant::now(), failure: None };
+        dials.entry(address.to_owned()).or_insert_with(first);
+    }
+
+    pub(super) fn record_failure(&self, address: &str, reason: &str) {
+        if let Some(dial) = self.lock().dials.get_mut(address) {
+            dial.failure = Some(reason.to_owned());
+        }
+    }
+
+    pub(super) fn record_success(&self, address: &str) {
+        self.lock().dials.remove(address);
+    }
+
+    pub(super) fn record_rejection(&self, reason: &str) {
+        self.lock().rejection = Some(reason.to_owned());
+    }
+
+    pub(super) fn record_admission(&self) {
+        self.lock().rejection = None;
+    }
+
+    /// Returns why the mesh did not admit this node when it last asked.
+    pub fn rejection(&self) -> Option<String> {
+        self.lock().rejection.clone()
+    }
+
+    /// Returns the addresses that were not reached, each with the reason.
+    pub fn unreachable(&self) -> Vec<(String, String)> {
+        let reason = |dial: &DialAttempts| match &dial.failure {
+            Some(reason) => Some(reason.clone()),
+            None => (dial.since.elapsed() >= DIAL_REPORT_DELAY).then(|| "no answer".to_owned()),
+        };
+        let state = self.lock();
+        state.dials.iter().filter_map(|(at, dial)| Some((at.clone(), reason(dial)?))).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ConnectivityState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,133 @@
+//! Messages about the node in the daemon's log.
+
+use std::time::Duration;
+
+use baton_protocol::node::{Input, NodeDiagnostic};
+use baton_rollout::agent::releases::StoreEvent;
+
+use super::Driver;
+use baton_host::config::TokenFile;
+use baton_host::{clock, keys};
+
+/// Time without a connection before the node warns, and the pause between two warnings.
+pub(super) const ISOLATION_WARNING_DELAY: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Driver {
+    /// Logs a note of the node, and records whether the mesh has admitted this node.
+    pub(super) fn handle_note(&mut self, note: &NodeDiagnostic) {
+        log_note(note);
+        match note {
+            NodeDiagnostic::NotAdmitted { reason } => {
+                self.resources.contact.record_rejection(reason)
+            }
+            NodeDiagnostic::Member { name } => {
+                self.resources.contact.record_admission();
+                if *name != self.config.name {
+                    let configured = &self.config.name;
+                    tracing::warn!(
+                        "the mesh knows this node as {name}; the name {configured} is not used"
+                    );
+                }
+                let certificate = &self.node.config().certificate;
+                if let Err(error) = keys::mark_admitted(&self.config.data_dir, certificate) {
+                    tracing::warn!(%error, "cannot record that the mesh has admitted this node");
+                }
+                self.delete_token();
+            }
+            _ => {}
+        }
+    }
+
+    /// Deletes the file with the join token, which others could read and use.
+    fn delete_token(&self) {
+        let Some(TokenFile { path, token: Some(_) }) = &self.config.token_file else { return };
+        match std::fs::remove_file(path) {
+            Ok(()) => tracing::info!(path = %path.display(), "deleted the used join token"),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(
+                %error,
+                "delete {}, because whoever reads it may be able to join the mesh",
+                path.display()
+            ),
+        }
+    }
+
+    /// Keeps room for the steps of a rollout, in which a balancer writes although it stores nothing. Otherwise fills the reserve.
+    pub(super) fn maintain_disk_reserve(&mut self) {
+        let reserve = self.resources.room.reserve();
+        if self
+            .node
+            .cluster()
+            .groups()
+            .values()
+            .any(|group| group.active().is_some_and(|rollout| rollout.may_start()))
+        {
+            tokio::task::spawn_blocking(move || reserve.make_room());
+        } else if clock::now() >= self.fill_reserve_at
+            && baton_service::systemd::runs_this_process()
+        {
+            self.fill_reserve_at = clock::now().after(WARNING_INTERVAL);
+            tokio::task::spawn_blocking(move || {
+                reserve
+                    .fill()
+                    .inspect_err(|error| tracing::debug!(%error, "the disk has no reserve"))
+            });
+        }
+    }
+
+    /// While the state cannot be written: deletes a release that nothing needs, and says each minute what is full.
+    pub(super) fn handle_full_disk(&mut self) {
+        let Some(text) = self.resources.room.full_disk_message() else { return };
+        self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing: 1 }));
+        if clock::now() >= self.disk_warn_at {
+            self.disk_warn_at = clock::now().after(WARNING_INTERVAL);
+            tracing::error!("{text}");
+        }
+    }
+
+    /// Logs each minute which addresses do not answer, while this node is connected to no other one.
+    pub(super) fn warn_if_isolated(&mut self) {
+        let now = clock::now();
+        if self.node.connected().next().is_some() {
+            self.isolation_warn_at = now.after(ISOLATION_WARNING_DELAY);
+        } else if now >= self.isolation_warn_at {
+            self.isolation_warn_at = now.after(WARNING_INTERVAL);
+            for (address, reason) in self.resources.contact.unreachable() {
+                tracing::warn!("cannot reach {address}: {reason}");
+            }
+        }
+    }
+}
+
+fn log_note(note: &NodeDiagnostic) {
+    match note {
+        NodeDiagnostic::Member { name } => tracing::info!(%name, "member of the mesh"),
+        NodeDiagnostic::NotAdmitted { reason } => {
+            tracing::error!(reason, "the mesh does not let this node in")
+        }
+        NodeDiagnostic::Leader(Some(leader)) => tracing::info!(leader = leader.short(), "leader"),
+        NodeDiagnostic::Leader(None) => tracing::warn!("this node knows of no leader"),
+        NodeDiagnostic::Misbehaved { node, reason } => {
+            tracing::warn!(node = node.short(), reason, "a peer misbehaves");
+        }
+        NodeDiagnostic::Rollout { group, rollout, phase } => {
+            tracing::debug!(%group, %rollout, phase, "rollout"); // people get events instead
+        }
+        NodeDiagnostic::Superseded { by } => tracing::warn!(
+            incarnation = by.0,
+            "the mesh knows a later start of this server than its disk does. Unless a copy of it runs, it takes its place again"
+        ),
+        NodeDiagnostic::LogStopped { index, level } => tracing::error!(
+            %index,
+            %level,
+            "this baton is too old for the next entry of the log, and applies no more; its services keep running. Upgrade it"
+        ),
+        NodeDiagnostic::VoterFailed { reason } => {
+            tracing::error!(
+                reason,
+                "this server stopped voting after an internal error; its services keep running. Restart the daemon"
+            );
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Start of a node: as the founder of a mesh, once, or from the state on its disk.
+
+use std::path::Path;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::disk::DiskKey;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::swarm::AnnounceTiming;
+use baton_protocol::node::{Node, NodeConfig};
+use baton_rollout::cluster::group::Ports;
+
+use super::identity::NodeIdentity;
+use super::{NodeError, local_addresses, upgrade_time};
+use crate::{restore, state_db};
+use baton_host::clock;
+use baton_host::config::{Config, GroupConfig};
+use baton_host::keys::{self, KeyFile};
+use baton_net::NetHandle;
+use baton_service::directory::persist;
+
+/// Node that has started.
+pub(super) struct StartedNode {
+    pub(super) node: Node,
+    /// Whether the node founds its mesh now. Recorded with its first batch.
+    pub(super) is_founding: bool,
+}
+
+/// Checks that this daemon can read the state in `path`, before anything is written to that file.
+pub(super) fn check_state(path: &Path) -> Result<(), NodeError> {
+    if path.exists() {
+        Node::check_disk(&state_db::read_copy(path)?)?;
+    }
+    Ok(())
+}
+
+pub(super) fn start_node(
+    config: &Config,
+    identity: &NodeIdentity,
+    net: &NetHandle,
+    disk: &state_db::StateDb,
+) -> Result<StartedNode, NodeError> {
+    let is_founding =
+        should_found(&config.data_dir, identity, !disk.stored.contains_key(&DiskKey::Incarnation))?;
+    let node_config = node_config(config, identity, net)?;
+    let (now, wall) = (clock::now(), clock::wall());
+    let name = identity.mesh.name.clone();
+    let node = match is_founding {
+        true => match restore::load_inherited_state(&config.data_dir)? {
+            Some(state) => {
+                Node::found_with_state(node_config, (now, wall), name, &disk.stored, &state)?
+            }
+            None => Node::found(node_config, now, wall, name)?,
+        },
+        false => Node::start(node_config, now, wall, &disk.stored)?,
+    };
+    Ok(StartedNode { node, is_founding })
+}
+
+/// Returns whether the node is to found its mesh. A founder without its state must not: it would begin a second
+/// log of the same mesh, and move services by it beside the first.
+fn should_found(
+    data_dir: &Path,
+    identity: &NodeIdentity,
+    is_empty: bool,
+) -> Result<bool, NodeError> {
+    let has_root = keys::load(data_dir, KeyFile::Root)?.is_some();
+    if !has_root || !identity.mesh.contacts.voters.nodes.is_empty() {
+        return Ok(false);
+    }
+    match (is_empty, keys::has_founded(data_dir)?) {
+        (true, true) => Err(NodeError::StateGone(data_dir.to_owned())),
+        (true, false) => Ok(true),
+        (false, true) => Ok(false),
+        // The daemon ended between its first batch and the mark.
+        (false, false) => {
+            keys::mark_founded(data_dir)?;
+            Ok(false)
+        }
+    }
+}
+
+fn node_config(
+    config: &Config,
+    identity: &NodeIdentity,
+    net: &NetHandle,
+) -> Result<NodeConfig, NodeError> {
+    let parse = |text: &String| text.parse::<NodeAddress>().ok();
+    let known = identity.mesh.contacts.addresses.iter().chain(&config.bootstrap);
+    let bootstrap: Vec<_> = known.filter_map(parse).collect();
+    let addresses = match config.advertise.is_empty() {
+        true => local_addresses::discover(net.listen_addresses(), &bootstrap),
+        false => config.advertise.iter().filter_map(parse).collect(),
+    };
+    let seed = keys::random_seed()?;
+    let seed = seed.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    Ok(NodeConfig {
+        node: identity.node,
+        key: identity.key.clone(),
+        operator: identity.signer.clone(),
+        recovery: keys::load(&config.data_dir, KeyFile::Root)?
+            .filter(|it| it.public() == identity.mesh.mesh.0),
+        mesh: identity.mesh.mesh,
+        certificate: identity.mesh.certificate.clone(),
+        boot: clock::boot_id()?,
+        level: Level::HIGHEST,
+        upgraded_at: upgrade_time::load_or_record(&config.data_dir),
+        name: config.name.clone(),
+        zone: config.zone.clone(),
+        addresses,
+        voters: identity.mesh.contacts.voters.clone(),
+        bootstrap,
+        groups: config
+            .groups
+            .iter()
+            .map(|(name, it)| (name.clone(), ports(config, name, it)))
+            .collect_map(),
+        watches: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
+        gates: config.gates.keys().cloned().collect_set(),
+        hooks: config.groups_with_hooks().cloned().collect_set(),
+        persist: config
+            .groups
+            .iter()
+            .map(|(name, group)| (name.clone(), persist::reported_paths(&group.unit)))
+            .collect_map(),
+        fixed_ports: config.sources.fixed_ports(),
+        seed,
+        log_tail: LOG_TAIL_ENTRIES,
+        pace: AnnounceTiming::default(),
+        bandwidth: config.bandwidth,
+    })
+}
+
+/// Returns the ports for a balancer. The variable `port` holds the service's own.
+fn ports(config: &Config, name: &GroupName, group: &GroupConfig) -> Ports {
+    let configured = group.vars.get("port");
+    let service = configured.and_then(|port| port.parse().ok());
+    // A release may use the variable for something else, such as `:8000`, so the daemon starts nevertheless.
+    if let (Some(port), None) = (configured, service) {
+        tracing::warn!(
+            group = %name,
+            "the variable port is \"{port}\", and not a number from 1 to 65535: no balancer can be configured for this \
+             server, and a drain counts connections only at drain.listen"
+        );
+    }
+    Ports {
+        service,
+        agent_check: config.agent_check.map(|address| address.port()),
+        side_by_side: group.side_by_side(),
+    }
+}

@@ -1,0 +1,31 @@
+//! Time at which this server got the program that it runs. The mesh's level rises a week after the last of these times.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+
+use baton_host::{clock, store};
+
+/// File in the data directory with the daemon's level, and the time of its first start. Older daemons ignore it.
+const UPGRADE_FILE: &str = "upgraded";
+
+/// Returns the later of two times: that of the first start of a daemon of this level, and that at which the program was installed.
+/// The second one also moves if a person has gone back to an older package in between.
+pub(super) fn load_or_record(data_dir: &Path) -> UnixTime {
+    let path = data_dir.join(UPGRADE_FILE);
+    let prefix = format!("level {} since ", Level::HIGHEST);
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let recorded = text.strip_prefix(&prefix).and_then(|time| time.trim().parse().ok());
+    let first_start = recorded.unwrap_or_else(|| {
+        let now = clock::wall().0;
+        if let Err(error) = store::write_atomically(&path, format!("{prefix}{now}\n").as_bytes()) {
+            tracing::warn!(%error, "each start of the daemon will delay the rise of the mesh's level");
+        }
+        now
+    });
+    let binary = std::fs::metadata("/proc/self/exe").ok();
+    let installed = binary.and_then(|it| u64::try_from(it.ctime()).ok());
+    UnixTime(first_start.max(installed.unwrap_or_default()))
+}

@@ -1,0 +1,139 @@
+//! Stores the certificate from a join token. With it the node asks its mesh for admission.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use baton_base::id::{MeshName, NodeId};
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::token::{JoinToken, TokenError};
+
+use crate::state_db::STATE_FILE;
+use baton_host::keys::{self, KeyError, KeyFile, MeshFile};
+
+/// Reason why a token was not taken. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The node is already a member.
+    #[error("this node is a member of mesh {0} already; nothing was changed")]
+    AlreadyMember(MeshName),
+    /// The token admits nobody in this role.
+    #[error("the join token: {0}")]
+    Token(#[from] TokenError),
+    /// Keys or the mesh file cannot be used.
+    #[error(transparent)]
+    Keys(#[from] KeyError),
+    /// The state of another mesh cannot be removed.
+    #[error("{path} belongs to another mesh and cannot be removed: {error}")]
+    State {
+        /// Path.
+        path: PathBuf,
+        /// System error.
+        error: io::Error,
+    },
+}
+
+/// Takes a token, in place of an earlier one that never led to a membership. The daemon asks for admission at
+/// its next start.
+///
+/// # Errors
+/// See [`JoinError`].
+pub fn join(data_dir: &Path, token: &JoinToken, role: MemberRole) -> Result<MeshFile, JoinError> {
+    let node = NodeId(keys::load_or_create(data_dir, KeyFile::Node)?.public());
+    let certificate = token.certify(node, role)?;
+    if let Some(earlier) = MeshFile::load(data_dir, node)? {
+        if earlier.admitted && earlier.mesh == token.mesh {
+            return refresh_contacts(data_dir, earlier, token);
+        }
+        if earlier.admitted {
+            return Err(JoinError::AlreadyMember(earlier.name));
+        }
+        if earlier.mesh != token.mesh {
+            remove_state(data_dir)?;
+        }
+    }
+    let mesh = MeshFile {
+        mesh: token.mesh,
+        name: token.mesh_name.clone(),
+        certificate,
+        contacts: token.contacts.clone(),
+        admitted: false,
+    };
+    mesh.store(data_dir)?;
+    Ok(mesh)
+}
+
+/// Updates a member that was away for long with the voters of the token, so that it finds its mesh again. Its
+/// membership stays as it is.
+fn refresh_contacts(
+    data_dir: &Path,
+    file: MeshFile,
+    token: &JoinToken,
+) -> Result<MeshFile, JoinError> {
+    if token.contacts.voters.as_of <= file.contacts.voters.as_of {
+        return Err(JoinError::AlreadyMember(file.name));
+    }
+    let file = MeshFile { contacts: token.contacts.clone(), ..file };
+    file.store(data_dir)?;
+    Ok(file)
+}
+
+/// Removes the state of a mesh that never admitted the node. It must not be taken for state of the new mesh.
+fn remove_state(data_dir: &Path) -> Result<(), JoinError> {
+    let path = data_dir.join(STATE_FILE);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(JoinError::State { path, error })
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_base::id::LogIndex;
+    use baton_base::time::UnixTime;
+    use baton_mesh::trust::certificate::ServerRights;
+    use baton_mesh::trust::key::SecretKey;
+    use baton_mesh::trust::token::{KnownVoters, MeshContacts, TokenTerms};
+    use tempfile::tempdir;
+
+    use super::*;
+
+    fn token(mesh: u8, secret: u8) -> JoinToken {
+        let (root, name) = (SecretKey::from_seed([mesh; 32]), format!("mesh{mesh}"));
+        let terms = TokenTerms {
+            expires: UnixTime(u64::MAX),
+            uses: 1,
+            role: MemberRole::Member,
+            rights: ServerRights::all(),
+        };
+        let addresses = vec![format!("10.0.0.{secret}:7400")];
+        let voters =
+            KnownVoters { as_of: LogIndex(u64::from(secret)), nodes: vec![NodeId([7; 32])] };
+        let contacts = MeshContacts { voters, addresses };
+        JoinToken::issue(&root, name.parse().unwrap(), [secret; 32], terms, contacts)
+    }
+
+    #[test]
+    fn new_token_replaces_the_old_one_only_before_admission() {
+        let dir = tempdir().unwrap();
+        let state = dir.path().join(STATE_FILE);
+        join(dir.path(), &token(1, 2), MemberRole::Member).unwrap();
+        std::fs::write(&state, "").unwrap();
+        let second = join(dir.path(), &token(1, 3), MemberRole::Member).unwrap();
+        assert_eq!(second.contacts.addresses, ["10.0.0.3:7400"]);
+        assert!(state.exists(), "the same mesh");
+        let other = join(dir.path(), &token(4, 5), MemberRole::Member).unwrap();
+        assert!(!state.exists(), "another mesh");
+
+        keys::mark_admitted(dir.path(), &second.certificate).unwrap();
+        join(dir.path(), &token(4, 5), MemberRole::Member).unwrap();
+        keys::mark_admitted(dir.path(), &other.certificate).unwrap();
+        let refused = join(dir.path(), &token(1, 3), MemberRole::Member).unwrap_err();
+        assert!(matches!(refused, JoinError::AlreadyMember(name) if name.as_str() == "mesh4"));
+
+        let again = join(dir.path(), &token(4, 6), MemberRole::Member).unwrap();
+        assert_eq!(again.contacts.voters.as_of, LogIndex(6), "a member learns of new voters");
+        assert_eq!((again.certificate, again.admitted), (other.certificate, true));
+    }
+}

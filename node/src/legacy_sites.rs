@@ -1,0 +1,48 @@
+//! Looks for the sites of nginx that baton 0.5 has set up here, so that `baton status` on any server can name their update.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_balancer::domains::SiteGrant;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::GroupName;
+use baton_host::config::Config;
+use baton_host::site::SiteEdition;
+use baton_protocol::node::Input;
+
+use crate::driver::NodeHandle;
+
+/// Pause between two looks, while an old site is left.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Reports the groups with an old site, until none is left. No command of this version writes one.
+pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
+    let mut reported = BTreeSet::new();
+    loop {
+        let found = groups_with_legacy_site(&config);
+        if found != reported {
+            node.feed(Input::LegacySites(found.clone())).await;
+        }
+        if found.is_empty() {
+            return;
+        }
+        reported = found;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn groups_with_legacy_site(config: &Config) -> BTreeSet<GroupName> {
+    let is_old = |grant: SiteGrant| {
+        grant.edition == SiteEdition::First
+            && (grant.behind.is_some() || !grant.domains.names.is_empty())
+    };
+    let proxied = config.balancer.groups().map(|(group, _)| group);
+    let proxied = proxied.filter(|group| SiteGrant::load(group).ok().flatten().is_some_and(is_old));
+    let files = config.groups.iter().filter(|(group, settings)| {
+        settings.site.is_some()
+            && baton_host::site::nginx_file(group).exists()
+            && SiteEdition::detect(group) == SiteEdition::First
+    });
+    proxied.chain(files.map(|(group, _)| group)).cloned().collect_set()
+}

@@ -1,0 +1,82 @@
+//! Question of a group's builder to the servers of that group, which alone have the keys of its variables.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_base::id::{GroupName, NodeId};
+use baton_protocol::node::Node;
+use baton_rollout::cluster::build_request::BuildRejection;
+use baton_rollout::cluster::settings::BuildVariables;
+use serde::{Deserialize, Serialize};
+
+use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
+use baton_api::error::ApiError;
+use baton_host::config::Config;
+
+/// Time limit for one answer. A server that is not connected is passed over at once.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Question for the inputs of a build.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BuildInputsQuery {
+    build_for: GroupName,
+}
+
+/// Inputs of a build that only a server of the group knows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GroupBuildInputs {
+    /// Place at which the service will find its files.
+    pub(crate) directory: PathBuf,
+    pub(crate) variables: BuildVariables,
+}
+
+impl BuildInputsQuery {
+    /// Answers the server `from`, which has proved its key to the encrypted connection.
+    pub(super) fn respond(&self, from: NodeId, state: &Node, config: &Config) -> Option<Vec<u8>> {
+        let variables = state.variables_for_builder(&self.build_for, from)?;
+        let directory = config.groups.get(&self.build_for)?.unit.directory.clone();
+        serde_json::to_vec(&GroupBuildInputs { directory, variables }).ok()
+    }
+}
+
+/// Returns the inputs of a build if this server is the group's builder, and `None` if the group has none.
+pub(crate) async fn fetch(
+    node: &NodeHandle,
+    group: &GroupName,
+) -> Result<Option<GroupBuildInputs>, ApiError> {
+    let name = group.clone();
+    let snapshot = node.inspect(move |state, _| {
+        let cluster = state.cluster();
+        let builder = cluster.builder_of(&name)?;
+        let servers = Vec::from_iter(cluster.groups().get(&name)?.members.keys().copied());
+        Some((builder != state.id(), servers, state.build_variables(&name)))
+    });
+    let Some((is_other, servers, local_variables)) = snapshot.await.flatten() else {
+        return Ok(None);
+    };
+    if is_other {
+        return Err(ApiError::refused(BuildRejection::OtherServer(group.clone())));
+    }
+    // A server may not have the last change yet, or not its key.
+    let is_current = |GroupBuildInputs { variables, .. }: &GroupBuildInputs| {
+        let readable = variables.iter().filter(|(_, (_, value))| value.is_some());
+        readable
+            .map(|(name, (key, _))| (name, key))
+            .eq(local_variables.iter().map(|(name, (key, _))| (name, key)))
+    };
+    let query = BuildInputsQuery { build_for: group.clone() };
+    let query = NodeQuery::BuildInputs(query).encode();
+    for server in servers {
+        let response = node.query_node(server, query.clone(), QUERY_TIMEOUT).await;
+        if let Some(inputs) =
+            response.and_then(|it| serde_json::from_slice(&it).ok()).filter(is_current)
+        {
+            return Ok(Some(inputs));
+        }
+    }
+    Err(ApiError::busy(format!(
+        "this server builds for {group}, and no server of that group gives it the variables: baton status"
+    )))
+}

@@ -1,0 +1,169 @@
+//! Question what a definition would mean for a server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_balancer::domains::SiteGrant;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
+use baton_host::config::Config;
+use baton_host::nginx::site_settings::NginxHop;
+use baton_host::provisioning_records::UnfinishedProvisioning;
+use baton_host::{site, tcp_table};
+use baton_protocol::node::Node;
+use baton_rollout::cluster::document::ports::slot_ports;
+use baton_rollout::cluster::document::preview::ServerPreflight;
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+
+use super::query::NodeQuery;
+use crate::driver::NodeHandle;
+
+/// Time for an answer, which may need one of an engine.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause before a server without an answer is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Servers that are asked at once.
+const CONCURRENT_QUERIES_MAX: usize = 32;
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DefinitionPreflightQuery {
+    pub(crate) fit_for: GroupName,
+    pub(crate) definition: GroupDefinition,
+}
+
+impl DefinitionPreflightQuery {
+    /// Returns the answers of those of these servers that give one.
+    pub(crate) async fn send_to(
+        self,
+        node: &NodeHandle,
+        servers: BTreeSet<NodeId>,
+        retry_timeout: Duration,
+    ) -> BTreeMap<NodeId, ServerPreflight> {
+        let query = &NodeQuery::DefinitionPreflight(Box::new(self)).encode();
+        let started = std::time::Instant::now();
+        let responses = stream::iter(servers).map(|server| async move {
+            loop {
+                let response = node.query_node(server, query.clone(), QUERY_TIMEOUT).await;
+                let fit = response.and_then(|response| serde_json::from_slice(&response).ok());
+                if fit.is_some() || started.elapsed() >= retry_timeout {
+                    return Some((server, fit?));
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        });
+        responses
+            .buffer_unordered(CONCURRENT_QUERIES_MAX)
+            .filter_map(std::future::ready)
+            .collect()
+            .await
+    }
+
+    pub(super) fn respond(
+        self,
+        node: &Node,
+        now: Instant,
+        config: Arc<Config>,
+    ) -> impl Future<Output = Option<ServerPreflight>> + use<> {
+        let (local_id, group, new) =
+            (node.id(), node.cluster().groups().get(&self.fit_for), &self.definition);
+        let old = group.and_then(|group| group.settings.definition.clone()).unwrap_or_default();
+        let leaves = old.servers.contains(&local_id) && !new.servers.contains(&local_id);
+        let serves = new.servers.contains(&local_id)
+            || (!leaves && group.is_some_and(|group| group.members.contains_key(&local_id)));
+        let (role, leaves_data) = (
+            (serves, new.balancers.contains(&local_id)),
+            leaves || !old.layout.persist.is_subset(&new.layout.persist),
+        );
+        let slot = node
+            .agent()
+            .report(now)
+            .services
+            .get(&self.fit_for)
+            .map(|service| service.slot)
+            .unwrap_or_default();
+        let is_current = node.agent().has_current_log();
+        async move {
+            let data = match config.groups.get(&self.fit_for).filter(|_| leaves_data) {
+                Some(settings) => {
+                    baton_service::user_data::group_locations(&self.fit_for, settings).await
+                }
+                None => Vec::new(),
+            };
+            let fit = tokio::task::spawn_blocking(move || self.inspect_server(&config, role))
+                .await
+                .ok()??;
+            is_current.then_some(ServerPreflight { slot, data, ..fit })
+        }
+    }
+
+    /// Blocks.
+    fn inspect_server(
+        &self,
+        config: &Config,
+        (serves, balances): (bool, bool),
+    ) -> Option<ServerPreflight> {
+        let Self { fit_for: group, definition } = self;
+        // A preparation writes node.toml, which the daemon reads only with the order.
+        let mut sources = baton_service::adopted::changes::local_config(&config.data_dir)
+            .unwrap_or_else(|| config.clone())
+            .sources;
+        sources.definitions.insert(
+            group.clone(),
+            LocalDefinition { layout: definition.layout.clone(), is_named: true },
+        );
+        let settings = sources.resolve(&config.data_dir).remove(group)?;
+        let ports = Ports {
+            service: settings.vars.get("port").and_then(|port| port.parse().ok()),
+            agent_check: None,
+            side_by_side: settings.side_by_side(),
+        };
+        let listening = tcp_table::listening().ok()?.into_iter().map(|socket| socket.local.port());
+        let (kind, grant) =
+            (definition.layout.kind.filter(|_| serves), SiteGrant::load(group).ok().flatten());
+        let checks = [
+            kind.is_none() || kind == baton_service::settings_support::provisioned_kind(&settings),
+            !kind.is_some_and(GroupKind::is_site)
+                || ports.service.is_some_and(|port| site::has_port(group, port)),
+            !serves
+                || definition.behind.is_none()
+                || grant.as_ref().is_some_and(|grant| grant.behind == definition.behind),
+            !balances
+                || grant.map(|grant| (grant.domains, grant.is_default_server)).unwrap_or_default()
+                    == (
+                        definition.domains.clone().unwrap_or_default(),
+                        definition.site.default_server,
+                    ),
+            hops(definition, (serves, balances))
+                .iter()
+                .all(|hop| hop.outdated_files(group, &definition.site).is_empty()),
+            !UnfinishedProvisioning::path(group).exists(),
+        ];
+        Some(ServerPreflight {
+            ports,
+            listening: listening
+                .filter(|port| slot_ports(ports).contains(&Some(*port)))
+                .collect_set(),
+            is_prepared: !checks.contains(&false),
+            is_adopted: settings.unit.is_adopted(),
+            is_bare: balances && baton_balancer::remote_setup::has_no_custom_balancer(group),
+            ..ServerPreflight::default()
+        })
+    }
+}
+
+/// Returns the places of a server's nginx, given whether it serves a group and whether it balances it.
+pub(super) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<NginxHop> {
+    NginxHop::for_server(
+        definition.layout.kind,
+        (definition.has_balancer_site(), definition.behind.is_some()),
+        role,
+    )
+}

@@ -1,0 +1,38 @@
+//! Place in the events from which a destination gets its notifications after a restart.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::monitor::Monitor;
+use baton_api::monitoring::EventId;
+
+/// Place before each event that is not over yet, and that before the next event. The first one is stored.
+pub(super) struct Checkpoints {
+    monitor: Monitor,
+    destination: String,
+    open: Mutex<BTreeSet<EventId>>,
+}
+
+impl Checkpoints {
+    /// Stores the first place at once, so that a restart does not skip the next event.
+    pub(super) async fn new(monitor: &Monitor, destination: &str, position: EventId) -> Self {
+        monitor.events.set_last_notified(destination, position).await;
+        let open = Mutex::new(BTreeSet::from([position]));
+        Self { monitor: monitor.clone(), destination: destination.to_owned(), open }
+    }
+
+    pub(super) fn open(&self, position: EventId) {
+        self.lock().insert(position);
+    }
+
+    /// Records that the event after `position` is sent or dropped.
+    pub(super) async fn close(&self, position: EventId) {
+        self.lock().remove(&position);
+        let first = self.lock().first().copied().unwrap_or(position);
+        self.monitor.events.set_last_notified(&self.destination, first).await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<EventId>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

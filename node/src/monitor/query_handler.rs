@@ -1,0 +1,200 @@
+//! Answers to the questions of other nodes, and the questions for self-checks and claims.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use baton_base::id::NodeId;
+use baton_rollout::monitor::claims::{ClaimResponse, Claims, NotificationClaim};
+use baton_spec::intended::IntendedResponses;
+use futures::future::join_all;
+use tokio::sync::Semaphore;
+
+use super::health::{self, DialTargets, SelfCheck};
+use super::query::{NodeQuery, SurveyQuery};
+use super::{
+    Monitor, MonitorState, build_jobs, deployers, service_logs, shared_storage, site_check,
+};
+use crate::driver::{LEADER_QUERY_TIMEOUT, QueryHandler, QueryReply};
+use baton_api::health::{MeshHealth, NodeHealth};
+use baton_api::settings::BalancerSetup;
+use baton_host::config::Config;
+use baton_service::preflight::PreflightFacts;
+
+/// Self-checks that run at once: one for each person who runs `baton doctor` at the same time. Each one opens a
+/// connection to every other member.
+const SELF_CHECKS_MAX: usize = 4;
+
+/// Questions of plans that are answered at once.
+const CONCURRENT_QUERIES_MAX: usize = 32;
+
+/// Timeout for a node's answer: its attempts to connect take 2 s, and a balancer's two answers as long.
+const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Returns the function with which this node answers.
+pub(crate) fn query_handler(config: Config, state: Arc<MonitorState>) -> QueryHandler {
+    let (mut claims, self_checks) = (Claims::default(), Arc::new(Semaphore::new(SELF_CHECKS_MAX)));
+    let (config, query_permits) =
+        (Arc::new(config), Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)));
+    let reads = Arc::new(Semaphore::new(service_logs::CONCURRENT_READS_MAX));
+    let checks = Arc::new(Semaphore::new(shared_storage::CONCURRENT_CHECKS_MAX));
+    let build_calls = Arc::new(Semaphore::new(build_jobs::CONCURRENT_CALLS_MAX));
+    Box::new(move |(from, payload), node, now| {
+        let Some(query) = NodeQuery::decode(payload) else { return QueryReply::Now(Vec::new()) };
+        let config = Arc::clone(&config);
+        match query {
+            NodeQuery::Build(frame) => {
+                let response = build_jobs::authorize(&frame, node);
+                reply_blocking(&build_calls, move || response(&config))
+            }
+            NodeQuery::BuildInputs(payload) => {
+                QueryReply::Now(payload.respond(from, node, &config).unwrap_or_default())
+            }
+            NodeQuery::Claim(claim) if node.is_leader() => {
+                QueryReply::Now(json(&claims.handle(now, claim)))
+            }
+            NodeQuery::Survey(SurveyQuery::LastSurvey) if node.is_leader() => {
+                QueryReply::Now(json(&*state.survey.borrow()))
+            }
+            NodeQuery::Claim(_) | NodeQuery::Survey(SurveyQuery::LastSurvey) => {
+                QueryReply::Now(Vec::new())
+            }
+            NodeQuery::DataPaths => reply_async(&query_permits, async move {
+                json(&baton_service::user_data::locations(&config).await)
+            }),
+            NodeQuery::Databases(payload) => {
+                reply_async(&query_permits, async move { payload.respond(&config).await })
+            }
+            NodeQuery::DefinitionPreflight(payload) => {
+                let response = payload.respond(node, now, config);
+                reply_async(&query_permits, async move { json(&response.await) })
+            }
+            NodeQuery::ReleasePreflight(group) => {
+                reply_blocking(&query_permits, move || PreflightFacts::detect(&config, &group))
+            }
+            NodeQuery::Health => {
+                state.is_survey_requested.store(true, Ordering::Relaxed);
+                reply_async(
+                    &self_checks,
+                    SelfCheck::new(node, now, &config, &state, &DialTargets::All).run(),
+                )
+            }
+            NodeQuery::Survey(SurveyQuery::SelfCheck(dials)) => reply_async(
+                &query_permits,
+                SelfCheck::new(node, now, &config, &state, &dials).run(),
+            ),
+            NodeQuery::Invitation(invitation) => {
+                let checked = invitation.check(node);
+                reply_blocking(&query_permits, move || {
+                    checked.map_or_else(
+                        |why| BalancerSetup::Failed { why },
+                        |()| invitation.respond(&config),
+                    )
+                })
+            }
+            NodeQuery::ReleaseKey => {
+                reply_blocking(&query_permits, move || deployers::release_key_id(&config.data_dir))
+            }
+            NodeQuery::Leader(payload) => {
+                QueryReply::Now(payload.respond(node, now).unwrap_or_default())
+            }
+            NodeQuery::Requirements(payload) => reply_async(&query_permits, payload.respond()),
+            NodeQuery::ServiceLog(payload) => payload.respond(from, node, config, &reads),
+            NodeQuery::Site(group) => {
+                let is_http =
+                    node.agent().site(&group).is_some() && node.agent().closure(&group).is_none();
+                let known = node.cluster().groups().get(&group);
+                let releases = known.into_iter().flat_map(|known| {
+                    known.stable.into_iter().chain(known.active().map(|rollout| rollout.release))
+                });
+                let intended = IntendedResponses(
+                    releases
+                        .flat_map(|release| node.cluster().intended_responses(release).0.clone())
+                        .collect(),
+                );
+                reply_async(&query_permits, async move {
+                    json(
+                        &site_check::respond(config.data_dir.clone(), group, is_http, intended)
+                            .await,
+                    )
+                })
+            }
+            NodeQuery::Storage(payload) => payload.respond(&config, &checks),
+        }
+    })
+}
+
+fn json(response: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(response).unwrap_or_default()
+}
+
+/// Answers with the result of work that waits, if one of the `permits` is free.
+fn reply_async(
+    permits: &Arc<Semaphore>,
+    work: impl Future<Output = Vec<u8>> + Send + 'static,
+) -> QueryReply {
+    let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { return QueryReply::Never };
+    QueryReply::Later(Box::pin(async move {
+        let _permit = permit;
+        work.await
+    }))
+}
+
+/// Answers with the result of work that blocks, if one of the `permits` is free.
+fn reply_blocking<T: serde::Serialize>(
+    permits: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> QueryReply {
+    let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { return QueryReply::Never };
+    let response = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        json(&work())
+    });
+    QueryReply::Later(Box::pin(async move { response.await.unwrap_or_default() }))
+}
+
+impl Monitor {
+    /// Asks all nodes for their self-checks.
+    pub(crate) async fn check_health(&self) -> MeshHealth {
+        self.collect_self_checks(&NodeQuery::Health.encode()).await
+    }
+
+    /// Asks all nodes for a self-check of any kind.
+    pub(super) async fn collect_self_checks(&self, payload: &[u8]) -> MeshHealth {
+        let targets =
+            self.node.inspect(|node, _| health::nodes_to_check(node)).await.unwrap_or_default();
+        let checks = targets
+            .into_iter()
+            .map(|(node, name)| async move { (name, self.fetch_health(node, payload).await) });
+        let mut all = MeshHealth::default();
+        for (name, health) in join_all(checks).await {
+            match health {
+                Some(health) => all.nodes.push(health),
+                None => all.silent.push(name),
+            }
+        }
+        all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        all.silent.sort();
+        all
+    }
+
+    async fn fetch_health(&self, node: NodeId, payload: &[u8]) -> Option<NodeHealth> {
+        let mut response = self.node.query_node(node, payload.to_vec(), SELF_CHECK_TIMEOUT).await?;
+        // An older daemon knows only one kind.
+        if response.is_empty() {
+            response =
+                self.node.query_node(node, NodeQuery::Health.encode(), SELF_CHECK_TIMEOUT).await?;
+        }
+        health::decode_response(&response)
+    }
+
+    /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
+    pub(super) async fn claim(&self, claim: NotificationClaim) -> Option<ClaimResponse> {
+        let leader = self
+            .node
+            .inspect(|node, _| if node.is_leader() { Some(node.id()) } else { node.leader() });
+        let (leader, claim) = (leader.await??, NodeQuery::Claim(claim).encode());
+        serde_json::from_slice(&self.node.query_node(leader, claim, LEADER_QUERY_TIMEOUT).await?)
+            .ok()
+    }
+}

@@ -1,0 +1,248 @@
+//! Question whether the servers of a group can run a release, and which of the group's settings take effect there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::level::Level;
+use futures::future::join_all;
+
+use super::{databases, shared_storage};
+use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
+use baton_api::settings::SettingsEffects;
+use baton_api::text::{list_paths, override_warning};
+use baton_api::view::RolloutPlan;
+use baton_service::home;
+use baton_service::preflight::{PreflightFacts, PreflightRequirements};
+use baton_service::settings_support::{ReleaseFeatures, RequestedSettings};
+
+/// Time limit for an answer, which takes some small files to read.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Group as this node knows it.
+struct GroupSnapshot {
+    name: GroupName,
+    level: Level,
+    settings: RequestedSettings,
+    release: Option<ReleaseId>,
+    servers: Vec<(NodeId, String)>,
+    /// Server in service, if there is just one and a further one would need its files.
+    only_server: Option<NodeId>,
+}
+
+/// Answers by the names of their servers. One that is silent, or has an older baton, says nothing.
+type Responses = BTreeMap<String, PreflightFacts>;
+
+impl GroupSnapshot {
+    async fn load(node: &NodeHandle, name: GroupName) -> Option<Self> {
+        let snapshot = node.inspect(move |state, _| {
+            let (cluster, group) = (state.cluster(), state.cluster().groups().get(&name)?);
+            let servers = group.members.keys().map(|id| (*id, cluster.node_name(*id))).collect();
+            let only_server = group
+                .counted()
+                .next()
+                .filter(|_| group.counted().count() == 1 && group.may_share_storage());
+            Some(Self {
+                only_server,
+                name,
+                level: cluster.level(),
+                settings: RequestedSettings::from_group(group),
+                release: group.stable,
+                servers,
+            })
+        });
+        snapshot.await?
+    }
+
+    async fn query_servers(
+        &self,
+        node: &NodeHandle,
+        include: impl Fn(&String) -> bool,
+    ) -> Responses {
+        let query = NodeQuery::ReleasePreflight(self.name.clone()).encode();
+        let mut responses = Vec::new();
+        for (id, name) in
+            self.servers.iter().filter(|(_, name)| include(name)).cloned().collect::<Vec<_>>()
+        {
+            let response = node.query_node(id, query.clone(), QUERY_TIMEOUT);
+            responses
+                .push(async move { Some((name, serde_json::from_slice(&response.await?).ok()?)) });
+        }
+        join_all(responses).await.into_iter().flatten().collect_map()
+    }
+
+    fn lost_data(
+        &self,
+        responses: &Responses,
+        requirements: &PreflightRequirements,
+    ) -> Vec<String> {
+        group_by_text(responses, |response| {
+            Vec::from_iter(response.data_loss_warning(requirements, self.name.as_str(), self.level))
+        })
+    }
+
+    fn ineffective_settings(
+        &self,
+        responses: &Responses,
+        release: Option<&ReleaseFeatures>,
+    ) -> Vec<String> {
+        group_by_text(responses, |response| {
+            let own = response.own.iter();
+            own.flat_map(|local| {
+                local.ineffective_settings(self.name.as_str(), &self.settings, release)
+            })
+            .collect()
+        })
+    }
+
+    async fn check_storage(&self, node: &NodeHandle) -> shared_storage::SharingResults {
+        shared_storage::check(node, &self.name, &self.servers).await
+    }
+
+    /// Says that the service keeps data in its home, of which each server has its own.
+    fn unshared_homes(&self, responses: &Responses) -> Option<String> {
+        let found = group_by_text(responses, |preflight| {
+            let paths = Vec::from_iter(
+                preflight.data.iter().filter(|path| home::is_managed(path)).cloned(),
+            );
+            Vec::from_iter((!paths.is_empty()).then(|| list_paths(&paths)))
+        });
+        (self.servers.len() > 1 && !self.has_separate_files() && !found.is_empty()).then(|| {
+            format!(
+                "the service keeps data in its HOME, which baton copies to no other server ({}). Let it use a database or shared storage, \
+                 or use one server. If separate files are intended: baton group set {} --separate-files",
+                found.join("; "),
+                self.name
+            )
+        })
+    }
+
+    fn has_separate_files(&self) -> bool {
+        self.settings.layout.separate_files == Some(true)
+    }
+}
+
+fn group_by_text(
+    responses: &Responses,
+    texts_of: impl Fn(&PreflightFacts) -> Vec<String>,
+) -> Vec<String> {
+    let texts_of = Vec::from_iter(responses.iter().map(|(name, it)| (name, texts_of(it))));
+    RolloutPlan::group_by_text(
+        texts_of.iter().flat_map(|(name, texts)| texts.iter().map(move |it| (*name, it))),
+    )
+}
+
+/// Asks all servers of a group. Returns `None` if there is no such group.
+pub(crate) async fn fetch_effects(node: &NodeHandle, group: &GroupName) -> Option<SettingsEffects> {
+    let snapshot = GroupSnapshot::load(node, group.clone()).await?;
+    let unshared = async {
+        match snapshot.has_separate_files() {
+            true => None,
+            false => snapshot.check_storage(node).await.describe(group),
+        }
+    };
+    let local_data = async {
+        let found = shared_storage::paths_with_data(node, group, snapshot.only_server?).await?;
+        let local = found.into_iter().filter(|kept| !kept.is_remote);
+        Some(local.map(|kept| kept.path.display().to_string()).collect())
+    };
+    let (responses, unshared, local_data) =
+        tokio::join!(snapshot.query_servers(node, |_| true), unshared, local_data);
+    let (requirements, store, release) =
+        (PreflightRequirements::default(), node.store(), snapshot.release);
+    let read = tokio::task::spawn_blocking(move || {
+        Some(ReleaseFeatures::from_spec(store.manifest(release?).ok()?.service()?))
+    });
+    let uses = read.await.ok().flatten();
+    let own_values = group_by_text(&responses, |response| {
+        let keys = response
+            .own
+            .iter()
+            .flat_map(|it| &it.keys)
+            .map(|(key, value)| format!("{key} = {value}"));
+        Vec::from_iter(keys.reduce(|all, next| format!("{all}; {next}")))
+    });
+    let without_effect = [
+        snapshot.lost_data(&responses, &requirements),
+        snapshot.ineffective_settings(&responses, uses.as_ref()),
+    ];
+    let other_data = group_by_text(&responses, |preflight| {
+        Vec::from_iter((!preflight.data.is_empty()).then(|| list_paths(&preflight.data)))
+    });
+    let unshared = unshared
+        .into_iter()
+        .chain(snapshot.unshared_homes(&responses))
+        .reduce(|all, next| format!("{all}\n{next}"));
+    let overriding = snapshot.settings.overriding(uses.as_ref());
+    Some(SettingsEffects {
+        own_values,
+        without_effect: without_effect.concat(),
+        unshared,
+        other_data,
+        overriding,
+        local_data: local_data.unwrap_or_default(),
+    })
+}
+
+/// Adds what the servers that would start the release say.
+pub(crate) async fn add_to_plan(
+    plan: &mut RolloutPlan,
+    node: &NodeHandle,
+    requirements: &PreflightRequirements,
+) {
+    let Ok(group) = plan.group.parse() else { return };
+    let Some(snapshot) = GroupSnapshot::load(node, group).await else { return };
+    let names = [plan.installs.clone(), plan.restarts.clone()].concat();
+    let unmet = super::requirements::check_servers(
+        node,
+        snapshot.name.clone(),
+        names.iter().cloned().collect_set(),
+        requirements.host_requirements.clone(),
+    );
+    let (responses, unmet) =
+        tokio::join!(snapshot.query_servers(node, move |name| names.contains(name)), unmet);
+    if snapshot.has_separate_files() {
+        plan.own_files.clear();
+    } else if !plan.own_files.is_empty() {
+        let found = snapshot.check_storage(node).await;
+        plan.own_files.retain(|it| !found.is_shared(it));
+    }
+    plan.lost_data = snapshot.lost_data(&responses, requirements);
+    let replaces_container = |(_, name): &&(NodeId, String)| {
+        plan.restarts.contains(name)
+            && responses
+                .get(name)
+                .and_then(|preflight| preflight.own.as_ref())
+                .is_some_and(|own| own.has_engine())
+    };
+    let servers = Vec::from_iter(snapshot.servers.iter().filter(replaces_container).cloned());
+    databases::add_to_plan(plan, node, &snapshot.name, servers, requirements).await;
+    plan.warnings.extend(override_warning(
+        snapshot.name.as_str(),
+        &snapshot.settings.overriding(requirements.features.as_ref()),
+    ));
+    plan.without_effect = snapshot.ineffective_settings(&responses, requirements.features.as_ref());
+    let blocker = |preflight: &PreflightFacts| {
+        let of_site = || {
+            preflight
+                .own
+                .as_ref()?
+                .site_blocker(snapshot.name.as_str(), requirements.features.as_ref()?)
+        };
+        preflight.blocker(requirements).or_else(of_site)
+    };
+    plan.unfit =
+        responses.iter().filter_map(|(name, it)| Some((name.clone(), blocker(it)?))).collect_map();
+    let problems = responses
+        .iter()
+        .flat_map(|(name, response)| response.variables.iter().map(move |it| (name, &it.text)));
+    plan.variables = RolloutPlan::group_by_text(
+        problems.filter(|(name, text)| plan.unfit.get(*name) != Some(*text)),
+    );
+    plan.warnings.extend(unmet.doubts);
+    for (name, missing) in unmet.missing {
+        plan.unfit.entry(name).and_modify(|it| *it += &format!("; {missing}")).or_insert(missing);
+    }
+}

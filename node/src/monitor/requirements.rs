@@ -1,0 +1,93 @@
+//! Question whether servers have what a release needs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
+use baton_api::requirements::{MissingRequirements, ReleaseRequirements};
+use baton_api::view::RolloutPlan;
+use baton_service::requirements::detection;
+use baton_service::requirements::missing::RequirementsReport;
+
+/// Time limit for an answer, for which a server starts a few programs.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Question to one server.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RequirementsQuery {
+    needs: ReleaseRequirements,
+}
+
+impl RequirementsQuery {
+    pub(super) async fn respond(self) -> Vec<u8> {
+        serde_json::to_vec(&RequirementsReport::check("the release", &self.needs).await)
+            .unwrap_or_default()
+    }
+}
+
+/// Returns the needs of the release that a group runs, as far as this node has its files.
+pub(crate) async fn for_group(node: &NodeHandle, group: GroupName) -> Option<ReleaseRequirements> {
+    let release =
+        node.inspect(move |state, _| state.cluster().groups().get(&group)?.stable).await??;
+    let store = node.store();
+    let read = move || {
+        Some(detection::for_release(
+            store.manifest(release).ok()?.service()?,
+            &store.tree(release).ok()?,
+        ))
+    };
+    tokio::task::spawn_blocking(read).await.ok()?
+}
+
+/// Asks the servers with these names. The others of the group only tell their versions.
+pub(crate) async fn check_servers(
+    node: &NodeHandle,
+    group: GroupName,
+    names: BTreeSet<String>,
+    needs: ReleaseRequirements,
+) -> MissingRequirements {
+    let requested = names.clone();
+    let servers = node.inspect(move |state, _| {
+        let is_in = |id: &NodeId| {
+            state.cluster().groups().get(&group).is_some_and(|it| it.members.contains_key(id))
+        };
+        let all = state.cluster().members().iter().map(|(id, it)| (*id, it.name.to_string()));
+        Vec::from_iter(all.filter(|(id, name)| requested.contains(name) || is_in(id)))
+    });
+    let servers =
+        servers.await.filter(|_| needs != ReleaseRequirements::default()).unwrap_or_default();
+    let query = NodeQuery::Requirements(RequirementsQuery { needs }).encode();
+    let mut pending = Vec::new();
+    for (id, name) in servers {
+        let response = node.query_node(id, query.clone(), QUERY_TIMEOUT);
+        pending.push(async move {
+            Some((name, serde_json::from_slice::<RequirementsReport>(&response.await?).ok()?))
+        });
+    }
+    let responses = join_all(pending).await.into_iter().flatten().collect_map();
+    let named = || responses.iter().filter(|(name, _)| names.contains(*name));
+    let mut doubts = RolloutPlan::group_by_text(
+        named().flat_map(|(name, response)| response.doubts.iter().map(move |it| (name, it))),
+    );
+    for binary in responses.values().flat_map(|it| it.versions.keys()).collect_set() {
+        let versions = RolloutPlan::group_by_text(
+            responses.iter().filter_map(|(name, it)| Some((name, it.versions.get(binary)?))),
+        );
+        doubts.extend((versions.len() > 1).then(|| {
+            format!("the servers have different versions of {binary} ({})", versions.join("; "))
+        }));
+    }
+    MissingRequirements {
+        missing: named()
+            .filter_map(|(name, response)| Some((name.clone(), response.certain.clone()?)))
+            .collect_map(),
+        doubts,
+    }
+}

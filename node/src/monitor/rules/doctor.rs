@@ -1,0 +1,151 @@
+//! `baton doctor`: the list of problems from fresh self-checks and visits, without the wait for a second look.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::{Observations, balancer, local, servers};
+use baton_api::client::ApiClient;
+use baton_api::context::ClientContext;
+use baton_api::exit::CommandError;
+use baton_api::fix::{Fix, ShellContext};
+use baton_api::problems::Problem;
+use baton_api::view::{MeshStatus, SiteView};
+use baton_base::collect::CollectTree as _;
+
+/// Time in which the voters elect a leader, with a margin.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Result of `baton doctor`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DoctorReport {
+    /// Whether there is no problem.
+    pub well: bool,
+    /// Problems, as `baton status` has them.
+    pub problems: Vec<Problem>,
+    /// The same in words.
+    pub findings: Vec<RenderedProblem>,
+    /// Limits of what baton can see or do here. They are no problems.
+    pub advice: Vec<String>,
+    /// Front page of each group that has a release, through each of its balancers.
+    pub sites: BTreeMap<String, Vec<SiteView>>,
+}
+
+/// Problem in the words for one reader.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RenderedProblem {
+    /// Name of the check, for scripts.
+    pub check: String,
+    /// Server or group that has the problem, if it is a single one.
+    pub subject: Option<String>,
+    /// Description.
+    pub problem: String,
+    /// Steps that help, one on each line.
+    pub fix: String,
+}
+
+impl RenderedProblem {
+    /// Words a problem. The advice to run `baton doctor` would be none here.
+    pub fn new(problem: &Problem, reader: &ShellContext) -> Self {
+        let fixes = problem.fixes.iter().map(|fix| match *fix == Fix::doctor() {
+            true => Fix::journal("baton").hint("if that lasts").to_text(reader),
+            false => fix.to_text(reader),
+        });
+        Self {
+            check: problem.kind.check().to_owned(),
+            subject: problem.subject.clone(),
+            problem: problem.problem.clone() + &problem.also_affected(),
+            fix: Vec::from_iter(fixes).join("\n"),
+        }
+    }
+
+    /// Returns the problem, with its fixes on the next lines.
+    pub fn to_text(&self) -> String {
+        let subject =
+            self.subject.as_ref().map(|subject| format!("{subject}: ")).unwrap_or_default();
+        self.fix
+            .lines()
+            .fold(subject + &self.problem, |text, fix| format!("{text}\n    {}", fix.trim()))
+    }
+}
+
+impl DoctorReport {
+    /// Adds problems.
+    pub fn add(&mut self, problems: Vec<Problem>, reader: &ShellContext) {
+        self.findings.extend(problems.iter().map(|problem| RenderedProblem::new(problem, reader)));
+        self.problems.extend(problems);
+        self.well = self.findings.is_empty();
+    }
+}
+
+impl Observations {
+    /// Asks the daemon, which asks all others. Takes some seconds if a server does not answer.
+    pub async fn collect(client: &ApiClient) -> Result<Self, CommandError> {
+        Ok(Self { status: client.status().await?, health: client.health().await? })
+    }
+
+    /// Like [`Self::collect`], but gives a majority that answers the time to elect its leader. The advice for a lost quorum would do harm there.
+    async fn collect_after_election(client: &ApiClient) -> Result<Self, CommandError> {
+        let until = Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            let is_last = Instant::now() >= until;
+            let observations = Self::collect(client).await?;
+            let MeshStatus { leader, voters, .. } = &observations.status;
+            let responding =
+                voters.iter().filter(|it| !observations.health.silent.contains(it)).count();
+            if leader.is_some() || responding * 2 <= voters.len() || is_last {
+                return Ok(observations);
+            }
+            tokio::time::sleep(ELECTION_TIMEOUT / 10).await;
+        }
+    }
+}
+
+/// Checks this server, and with the help of the others the whole mesh.
+pub async fn diagnose(
+    context: &ClientContext,
+    reader: &ShellContext,
+) -> Result<DoctorReport, CommandError> {
+    let mut result = DoctorReport::default();
+    result.add(local::check(&context.data_dir), reader);
+    if let Some(problem) = local::check_daemon(context)? {
+        result.add(vec![problem], reader);
+        return Ok(result);
+    }
+    let mut observations = Observations::collect_after_election(&context.client).await?;
+    result.sites = visit_sites(&context.client, &observations.status).await;
+    for (group, views) in &result.sites {
+        observations.status.sites.entry(group.clone()).or_default().views.clone_from(views);
+    }
+    let mut problems = Problem::merge_similar(observations.find_problems(|_| true));
+    for problem in &mut problems {
+        problem.since = observations
+            .status
+            .problems
+            .iter()
+            .find(|known| known.id() == problem.id())
+            .and_then(|known| known.since);
+    }
+    result.add(problems, reader);
+    result.advice.extend(observations.status.caveats());
+    result.advice.extend(balancer::http_checks(&observations));
+    result.advice.extend(
+        balancer::config_warnings(&observations, true)
+            .map(|warning| RenderedProblem::new(&warning, reader).to_text()),
+    );
+    result.advice.extend(servers::unclear_variables(&observations));
+    result.advice.extend(servers::unprotected_web_pages(&observations));
+    Ok(result)
+}
+
+async fn visit_sites(client: &ApiClient, status: &MeshStatus) -> BTreeMap<String, Vec<SiteView>> {
+    let groups =
+        status.groups.iter().filter(|group| group.version.is_some() && !group.watchers.is_empty());
+    let requests = groups.map(async |group| {
+        (group.name.clone(), client.sites(&group.name).await.unwrap_or_default())
+    });
+    join_all(requests).await.into_iter().collect_map()
+}

@@ -1,0 +1,226 @@
+//! Notices that are no problems: what is under way, and what a person should know.
+
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
+use baton_rollout::cluster::settings::definition::GroupKind;
+
+use super::{Observations, groups};
+use baton_api::fix::ShellContext;
+use baton_api::health::FollowerState;
+use baton_api::view::{
+    GroupView, LISTED_NAMES_MAX, MaintenanceState, MessageLevel, RolloutState, RolloutView,
+    ServiceState, StatusMessage, first_line, list_names,
+};
+
+/// Returns the activities, and then the advice.
+pub fn collect(observations: &Observations) -> Vec<StatusMessage> {
+    let (status, mut notices) = (&observations.status, Notices(Vec::new()));
+    status
+        .node
+        .as_ref()
+        .and(status.level.as_ref())
+        .and_then(|level| level.describe_next_raise())
+        .iter()
+        .for_each(|text| notices.advice(text));
+    for group in &status.groups {
+        notices.add_suspensions(group);
+        notices.add_servers(group);
+        notices.add_settings(group);
+        group.last_rollout.iter().for_each(|rollout| notices.add_rollout(rollout));
+    }
+    for (group, site) in status.sites.iter().filter(|(_, site)| site.usual_status == Some(404)) {
+        let address = site
+            .views
+            .iter()
+            .filter(|view| view.status == site.usual_status)
+            .find_map(|view| view.address.as_ref());
+        address.iter().for_each(|address| {
+            notices.advice(format!("{group}: {address} has always answered 404 with this release"))
+        });
+    }
+    notices.add_background_work(observations);
+    status.caveats().for_each(|text| notices.advice(text));
+    notices.0.sort_by_key(|notice| notice.level);
+    notices.0
+}
+
+struct Notices(Vec<StatusMessage>);
+
+impl Notices {
+    fn push(&mut self, level: MessageLevel, text: &str) {
+        self.0.push(StatusMessage { level, text: shorten(first_line(text), REASON_BYTES_MAX) });
+    }
+
+    fn activity(&mut self, text: impl AsRef<str>) {
+        self.push(MessageLevel::Activity, text.as_ref());
+    }
+
+    fn advice(&mut self, text: impl AsRef<str>) {
+        self.push(MessageLevel::Advice, text.as_ref());
+    }
+
+    fn add_suspensions(&mut self, group: &GroupView) {
+        let name = &group.name;
+        for (kind, suspension) in &group.suspensions {
+            let (kind, since) = (kind.name(), baton_api::view::format_local_time(suspension.since));
+            self.activity(format!("{name}: {kind} since {since}, by {}: {}. To end it: baton group {kind} {name} --end", suspension.person, suspension.reason));
+        }
+        for (lag, servers) in &group.lags {
+            self.activity(format!("{name}: {}", lag.describe(name, servers)));
+        }
+    }
+
+    fn add_servers(&mut self, group: &GroupView) {
+        let name = &group.name;
+        let mut starting = group
+            .unavailable
+            .iter()
+            .filter(|(server, _)| group.states.get(*server) == Some(&ServiceState::Starting));
+        for (server, reason) in starting.by_ref().take(LISTED_NAMES_MAX) {
+            self.activity(format!("{name}: {server} is {reason}"));
+        }
+        if let more @ 1.. = starting.count() {
+            self.activity(format!("{name}: and {more} more: baton rollout show -g {name}"));
+        }
+        let new = group
+            .members
+            .saturating_sub(group.counted + group.quarantined.len() + group.absent.len());
+        if new > 0 && group.version.is_some() && group.serving.is_some() {
+            self.activity(format!(
+                "{name}: new servers that are not ready yet: {new}. If that lasts: baton doctor"
+            ));
+        }
+        for server in group.front.off.iter().filter(|_| !group.watchers.is_empty()) {
+            self.advice(format!("{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: baton server replace USER@{server}"));
+        }
+        if let Some(first) = group.absent.first() {
+            self.advice(format!(
+                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first} --keep-token",
+                list_names(&group.absent)
+            ));
+        }
+    }
+
+    fn add_settings(&mut self, group: &GroupView) {
+        let (name, restart) = (
+            &group.name,
+            Vec::from_iter(
+                groups::restart_fixes(group)
+                    .iter()
+                    .map(|fix| fix.to_text(&ShellContext::default())),
+            )
+            .join("; "),
+        );
+        if let Some(site) =
+            groups::legacy_site_problem(group, "with the limits of nginx's defaults")
+                .filter(|_| group.settings.kind != Some(GroupKind::Php))
+        {
+            self.advice(site.lines(&ShellContext::default()).concat());
+        }
+        for server in &group.settings.leaving {
+            self.advice(format!("{name}: {server} is to leave, and serves until its turn: baton restart -g {name} --server {server}"));
+        }
+        if !group.outdated.is_empty() {
+            let names = list_names(&group.outdated);
+            let text = format!(
+                "{name}: settings have changed since the service was started on {names}; to apply them: {restart}"
+            );
+            self.advice(text);
+        }
+        if !group.settings.pending.is_empty() && !group.has_aborted_change() {
+            let names = list_names(&Vec::from_iter(group.settings.pending.iter().cloned()));
+            self.advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: {restart}"));
+        }
+        if !group.overrides.is_empty() {
+            let servers = Vec::from_iter(
+                group
+                    .overrides
+                    .iter()
+                    .map(|(server, names)| format!("{server} ({})", names.join(", "))),
+            );
+            self.advice(format!(
+                "{name}: node.toml or its env_file overrides settings of the group on {}",
+                list_names(&servers)
+            ));
+        }
+    }
+
+    fn add_rollout(&mut self, rollout: &RolloutView) {
+        let (RolloutView { group: name, version, .. }, what) = (rollout, rollout.title());
+        match rollout.phase {
+            RolloutState::Forward | RolloutState::RollingBack => {
+                self.activity(format!("{name}: {what}: {}", rollout.describe_progress()));
+                if let Some(reason) = &rollout.suspicion {
+                    self.activity(format!("{name}: it waits for more requests: {reason}"));
+                }
+            }
+            RolloutState::Paused if rollout.awaits_approval => {
+                self.activity(format!(
+                    "{name}: {what}: {}",
+                    rollout.reason.as_deref().unwrap_or_default()
+                ));
+            }
+            RolloutState::RolledBack => {
+                let what = if rollout.settings_only_change().is_some() {
+                    &format!("the {what}")
+                } else {
+                    version
+                };
+                self.advice(format!(
+                    "{name}: {what} was rolled back. For the reason: baton rollout show -g {name}"
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    fn add_background_work(&mut self, observations: &Observations) {
+        let status = &observations.status;
+        for (group, servers) in &status.uncleared {
+            let servers = list_names(&Vec::from_iter(servers.iter().map(String::as_str)));
+            let cause = if status.groups.iter().any(|view| view.name == *group) {
+                "has lost servers"
+            } else {
+                "was removed"
+            };
+            self.activity(format!(
+                "{group} {cause}, and its service has not stopped yet on {servers}"
+            ));
+        }
+        for it in &status.spreading {
+            self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
+        }
+        let mut open = Vec::from_iter(
+            status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed),
+        );
+        // Many servers wait for the same turn.
+        while let Some(first) = open.first().copied() {
+            let is_similar = |work: &mut &baton_api::view::MaintenanceView| {
+                work.id == first.id
+                    || (first.state == MaintenanceState::Waiting
+                        && (work.state, &work.work, &work.reason)
+                            == (first.state, &first.work, &first.reason))
+            };
+            let others = Vec::from_iter(
+                open.extract_if(.., is_similar).skip(1).map(|work| work.node.as_str()),
+            );
+            self.activity(first.to_string());
+            if !others.is_empty() {
+                self.activity(format!("the same for {}", list_names(&others)));
+            }
+        }
+        let followers = observations.per_server(&status.followers, |node| &node.followers);
+        for (server, FollowerState { group, source, waits, .. }) in
+            followers.filter(|(_, state)| state.obstacle.is_none() && !state.is_held_up)
+        {
+            let server =
+                if status.node.as_deref() == Some(server) { "this server" } else { server };
+            match waits {
+                Some(reason) => {
+                    self.activity(format!("{group}: {server} follows {source}; {reason}"))
+                }
+                None => self.advice(format!("{group}: {server} follows {source}")),
+            }
+        }
+    }
+}

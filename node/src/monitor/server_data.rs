@@ -1,0 +1,68 @@
+//! Question which data of users a server holds, before that server is taken out of the mesh.
+
+use std::time::Duration;
+
+use baton_base::id::{NodeId, NodeName};
+
+use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
+use baton_api::view::ServerData;
+use baton_files::image::ImageSettings;
+
+/// Time limit for an answer, which may need one of an engine.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Places of an answer that are kept. The server may be removed because somebody has broken into it.
+const PATHS_MAX: usize = 100;
+
+/// Asks a server. For one that is silent, or has an older baton, returns the paths that its groups keep. `None` if there is no such server.
+pub(crate) async fn fetch(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
+    let found = node.inspect(move |state, _| {
+        state.cluster().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
+    });
+    let id = found.await??;
+    let response = node.query_node(id, NodeQuery::DataPaths.encode(), QUERY_TIMEOUT).await;
+    Some(match response.and_then(|bytes| serde_json::from_slice::<Vec<String>>(&bytes).ok()) {
+        Some(paths) => {
+            ServerData { has_answered: true, places: paths.into_iter().take(PATHS_MAX).collect() }
+        }
+        None => ServerData { has_answered: false, places: expected_paths(node, id).await? },
+    })
+}
+
+async fn expected_paths(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
+    let groups = node.inspect(move |state, _| {
+        let member_of =
+            state.cluster().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
+        Vec::from_iter(member_of.map(|(name, group)| {
+            (
+                name.clone(),
+                group.settings.definition.clone().unwrap_or_default().layout,
+                group.stable,
+            )
+        }))
+    });
+    let (groups, store) = (groups.await?, node.store());
+    let paths = tokio::task::spawn_blocking(move || {
+        let mut paths = Vec::new();
+        for (group, layout, release) in groups {
+            let image = release
+                .and_then(|it| ImageSettings::load(&store.tree(it).ok()?).ok())
+                .unwrap_or_default();
+            let volumes = image.volumes().into_iter().map(|it| it.display().to_string());
+            let has_home = release.is_some() && layout.port.is_some() && layout.kind.is_none();
+            let home =
+                has_home.then(|| baton_service::home::default_path(&group).display().to_string());
+            paths.extend(
+                layout
+                    .persist
+                    .into_iter()
+                    .chain(volumes)
+                    .chain(home)
+                    .map(|it| format!("{it} ({group})")),
+            );
+        }
+        paths
+    });
+    paths.await.ok()
+}

@@ -1,0 +1,115 @@
+//! Question for the output of a service, from one server to another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_protocol::node::Node;
+use baton_rollout::cluster::log_access::LogAccessPass;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use crate::driver::{NodeHandle, QueryReply};
+use crate::monitor::query::NodeQuery;
+use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::output::{OutputPage, OutputQuery};
+use baton_host::clock;
+use baton_host::config::Config;
+use baton_service::output;
+
+/// Pages that a server reads at once.
+pub(super) const CONCURRENT_READS_MAX: usize = 8;
+
+/// Time limit for a page, beyond that of the reading.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Question for a page.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ServiceLogQuery {
+    output_of: GroupName,
+    query: OutputQuery,
+    pass: Option<LogAccessPass>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum ServiceLogResponse {
+    Page(OutputPage),
+    Forbidden(String),
+    Failed(String),
+    Busy,
+}
+
+impl ServiceLogQuery {
+    /// Answers the server `from`. Whoever can use a server's own socket may read its own services.
+    pub(super) fn respond(
+        self,
+        from: NodeId,
+        node: &Node,
+        config: Arc<Config>,
+        reads: &Arc<Semaphore>,
+    ) -> QueryReply {
+        let Self { output_of: group, query, pass } = self;
+        let encoded =
+            |response: ServiceLogResponse| serde_json::to_vec(&response).unwrap_or_default();
+        if from != node.id()
+            && let Err(rejection) =
+                node.cluster().check_log_access(clock::wall(), from, &group, pass.as_ref())
+        {
+            return QueryReply::Now(encoded(ServiceLogResponse::Forbidden(
+                baton_api::with_current_names(rejection),
+            )));
+        }
+        let Ok(permit) = Arc::clone(reads).try_acquire_owned() else {
+            return QueryReply::Now(encoded(ServiceLogResponse::Busy));
+        };
+        let read = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            encoded(
+                output::read(&config, &group, &query)
+                    .map_or_else(ServiceLogResponse::Failed, ServiceLogResponse::Page),
+            )
+        });
+        QueryReply::Later(Box::pin(async move { read.await.unwrap_or_default() }))
+    }
+}
+
+/// Asks a server, which may be this one, for a page. Without the `pass` of a key from outside, this server's own key signs one.
+pub(crate) async fn fetch_page(
+    handle: &NodeHandle,
+    server: NodeName,
+    group: GroupName,
+    query: OutputQuery,
+    pass: Option<LogAccessPass>,
+) -> Result<OutputPage, ApiError> {
+    output::validate(&query).map_err(ApiError::refused)?;
+    let name = server.clone();
+    let asked = handle.inspect(move |node, _| {
+        let (id, _) = node.cluster().members().iter().find(|(_, it)| it.name == name)?;
+        let own = || Some(LogAccessPass::sign(node.config().operator.as_ref()?, node.id(), &group));
+        let pass = pass.or_else(own);
+        Some((*id, ServiceLogQuery { output_of: group, query, pass }))
+    });
+    let asked = asked.await.ok_or_else(|| ApiError::busy("the node is shutting down"))?;
+    let (node, log_query) =
+        asked.ok_or_else(|| ApiError::unknown(format!("there is no server {server}")))?;
+    let log_query = NodeQuery::ServiceLog(log_query).encode();
+    let response = handle.query_node(node, log_query, QUERY_TIMEOUT).await;
+    let response = response.ok_or_else(|| ApiError::busy(format!("{server} does not answer")))?;
+    match serde_json::from_slice(&response) {
+        Ok(ServiceLogResponse::Page(page)) => Ok(page),
+        Ok(ServiceLogResponse::Forbidden(reason)) => Err(ApiError::new(
+            ApiErrorKind::Forbidden,
+            format!("{server} shows its lines only to a key that may manage the group: {reason}"),
+        )),
+        Ok(ServiceLogResponse::Failed(reason)) => {
+            Err(ApiError::refused(format!("{server}: {reason}")))
+        }
+        Ok(ServiceLogResponse::Busy) => Err(ApiError::busy(format!(
+            "{server} has {CONCURRENT_READS_MAX} readers at the moment"
+        ))),
+        Err(_) => Err(ApiError::refused(format!(
+            "{server} runs an older baton, which sends no lines through the mesh"
+        ))),
+    }
+}

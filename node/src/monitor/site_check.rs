@@ -1,0 +1,102 @@
+//! Question what a user gets from a group: the node beside each balancer asks for the front page through its own site.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use baton_base::id::GroupName;
+use baton_rollout::agent::visit::{ResourceKind, VisitResponse};
+use baton_spec::intended::IntendedResponses;
+use futures::future::join_all;
+
+use crate::driver::NodeHandle;
+use crate::monitor::query::NodeQuery;
+use crate::site_visitor::visitor;
+use baton_api::view::SiteView;
+use baton_balancer::site_frontend::{self, FrontendLookup, SiteFrontend};
+
+/// Time limit for an answer: that of the page, that of its files, and a reading of the configuration.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// Missing files that are named.
+const MISSING_FILES_MAX: usize = 5;
+
+/// Asks the nodes beside the balancers of a group. One that is not connected, has an older baton, or knows no address says nothing.
+pub(crate) async fn fetch(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
+    let query = NodeQuery::Site(group.clone()).encode();
+    let watchers = node.inspect(move |state, _| {
+        let group =
+            state.cluster().groups().get(&group).filter(|group| group.maintenance().is_none());
+        let all = group.into_iter().flat_map(|it| &it.watchers);
+        let reachable = all.filter(|watcher| {
+            **watcher == state.id() || state.connected().any(|other| other == **watcher)
+        });
+        // The own nginx of all servers have the same site.
+        let is_inner = group.is_some_and(|it| it.external_balancer().is_some());
+        let reachable =
+            reachable.filter(|id| !is_inner || state.cluster().maintenance_of(**id).is_none());
+        let reachable = reachable.take(if is_inner { 1 } else { usize::MAX });
+        Vec::from_iter(
+            reachable.map(|watcher| (*watcher, state.cluster().node_name(*watcher), is_inner)),
+        )
+    });
+    let responses =
+        watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer, is_inner)| {
+            let response = node.query_node(id, query.clone(), QUERY_TIMEOUT).await?;
+            Some(SiteView {
+                balancer,
+                is_inner,
+                ..serde_json::from_slice::<Option<SiteView>>(&response).ok()??
+            })
+        });
+    join_all(responses).await.into_iter().flatten().collect()
+}
+
+/// Answers the question. `is_http` says that the balancer is seen to reach the group by HTTP.
+pub(super) async fn respond(
+    data_dir: PathBuf,
+    group: GroupName,
+    is_http: bool,
+    intended: IntendedResponses,
+) -> Option<SiteView> {
+    match tokio::task::spawn_blocking(move || site_frontend::find(&data_dir, &group)).await.ok()? {
+        FrontendLookup::Found(frontend) if is_http => Some(visit(frontend, &intended).await),
+        FrontendLookup::Missing(fix) => {
+            Some(SiteView { problem: Some(fix), ..SiteView::default() })
+        }
+        FrontendLookup::Found(_) | FrontendLookup::Unknown => None,
+    }
+}
+
+async fn visit(frontend: SiteFrontend, intended: &IntendedResponses) -> SiteView {
+    let ((url, visitor), started) = (visitor(&frontend), Instant::now());
+    let mut stops = visitor.visit(&[frontend.path]).await;
+    stops.retain(|stop| stop.kind == ResourceKind::Page || !stop.is_intended(intended));
+    let is_intended = stops.first().is_some_and(|page| page.is_intended(intended));
+    let (page, files) = stops.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
+    let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_FILES_MAX);
+    SiteView {
+        balancer: String::new(),
+        is_inner: false,
+        is_intended,
+        broken_file: files
+            .iter()
+            .find(|file| {
+                file.kind != ResourceKind::Image
+                    && matches!(
+                        file.answer,
+                        VisitResponse::Status(404 | 500..) | VisitResponse::Page
+                    )
+            })
+            .map(ToString::to_string),
+        status: page.and_then(|stop| {
+            if let VisitResponse::Status(status) = stop.answer { Some(status) } else { None }
+        }),
+        problem: page
+            .filter(|it| it.answer.is_broken() && !is_intended)
+            .map(|it| format!("{url} {}", it.answer)),
+        address: Some(url),
+        milliseconds: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
+        files: files.len(),
+        missing: missing.map(ToString::to_string).collect(),
+    }
+}

@@ -1,0 +1,59 @@
+//! Events for the lasting changes in the list of problems.
+
+use baton_base::time::UnixTime;
+use baton_rollout::monitor::event::{EventKind, MonitorEvent};
+use baton_rollout::monitor::problems::ProblemChanges;
+
+use baton_api::fix::ShellContext;
+use baton_api::problems::{EventPolicy, Problem};
+
+/// Events that wait for the other nodes, and the seconds for which each does.
+const EVENTS_MAX: usize = 64;
+const EVENT_RETENTION_SECS: u64 = 600;
+
+pub(super) fn add(
+    events: &mut Vec<MonitorEvent>,
+    ProblemChanges { started: begun, ended }: ProblemChanges<Problem>,
+    now: UnixTime,
+) {
+    events.retain(|event| now.0.abs_diff(event.at.0) < EVENT_RETENTION_SECS);
+    for (kind, changed) in [(EventKind::ProblemEnded, ended), (EventKind::Problem, begun)] {
+        let announced =
+            changed.into_iter().filter(|(problem, _)| match problem.kind.announcement() {
+                EventPolicy::Both => true,
+                EventPolicy::End => kind == EventKind::ProblemEnded,
+                EventPolicy::Neither => false,
+            });
+        let announced =
+            announced.map(|(problem, since)| Problem { since: Some(since.0), ..problem });
+        events.extend(
+            Problem::merge_similar(announced.collect())
+                .into_iter()
+                .map(|problem| event(kind, problem, now)),
+        );
+    }
+    events.drain(..events.len().saturating_sub(EVENTS_MAX));
+}
+
+/// Returns the event for a change. The key of an end has the same occasion as that of its beginning.
+fn event(kind: EventKind, problem: Problem, now: UnixTime) -> MonitorEvent {
+    let occasion = format!(
+        "{}/{:.16}/{}",
+        problem.kind,
+        blake3::hash(problem.id().as_bytes()).to_hex().as_str(),
+        problem.since.unwrap_or_default()
+    );
+    let fixes = problem.fixes.iter().map(|fix| fix.to_text(&ShellContext::default()));
+    let (summary, detail) = match kind {
+        EventKind::Problem => {
+            (problem.summary(), fixes.reduce(|all, next| format!("{all}\n{next}")))
+        }
+        _ => (format!("resolved: {}", problem.summary()), None),
+    };
+    MonitorEvent {
+        detail,
+        group: problem.group,
+        server: problem.servers.into_iter().next(),
+        ..MonitorEvent::new(kind, &occasion, now, summary)
+    }
+}

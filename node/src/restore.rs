@@ -1,0 +1,81 @@
+//! Files that an import or a migration leaves in the data directory, and from which the daemon starts.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use baton_base::codec;
+use baton_base::id::MeshId;
+use baton_rollout::cluster::ClusterState;
+
+use crate::state_db::StateDbError;
+use baton_files::error::StoreError;
+use baton_host::keys::KeyError;
+
+/// File in the data directory with the state that the founder begins with.
+pub const INHERITED_STATE_FILE: &str = "inherited";
+
+/// Reason why a data directory or an archive cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum MeshRestoreError {
+    /// A file is damaged, or a newer baton has written it.
+    #[error("{} cannot be read: {why}. The file is left as it is", path.display())]
+    Unreadable {
+        /// Path of the file.
+        path: PathBuf,
+        /// Error of the decoder.
+        why: String,
+    },
+    /// The directory is in no state for this.
+    #[error("{0}")]
+    Refused(String),
+    /// A system call failed.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// Path of the file.
+        path: PathBuf,
+        /// System error.
+        error: io::Error,
+    },
+    /// A key is unusable.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The store is unusable, or a daemon runs.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The state is unusable.
+    #[error(transparent)]
+    Disk(#[from] StateDbError),
+}
+
+/// Returns the maker of the error about a damaged file.
+pub fn unreadable<E: ToString>(path: &Path) -> impl Fn(E) -> MeshRestoreError {
+    move |reason| MeshRestoreError::Unreadable { path: path.to_owned(), why: reason.to_string() }
+}
+
+/// Returns the maker of the error about a system call on a file.
+pub fn io_error(path: &Path) -> impl Fn(io::Error) -> MeshRestoreError {
+    move |error| MeshRestoreError::Io { path: path.to_owned(), error }
+}
+
+/// Returns the state that a founder begins with, if it has inherited one.
+pub(crate) fn load_inherited_state(
+    data_dir: &Path,
+) -> Result<Option<ClusterState>, MeshRestoreError> {
+    let path = data_dir.join(INHERITED_STATE_FILE);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => codec::decode_large(&read.map_err(io_error(&path))?)
+            .map(Some)
+            .map_err(unreadable(&path)),
+    }
+}
+
+/// Returns whether a mesh that is founded in this directory would begin with an earlier state.
+pub fn has_inherited_state(data_dir: &Path) -> bool {
+    data_dir.join(INHERITED_STATE_FILE).exists()
+}
+
+/// Returns the directory that keeps the files of a mesh which this server has left.
+pub fn former_mesh_dir(data_dir: &Path, mesh: MeshId) -> PathBuf {
+    data_dir.join(format!("former-mesh-{}", mesh.short()))
+}

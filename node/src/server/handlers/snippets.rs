@@ -1,0 +1,94 @@
+//! Calls about a group's own lines for nginx and PHP, and about new servers that lack them.
+
+use std::path::PathBuf;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use baton_api::error::ApiError;
+use baton_api::request::{Accepted, AdminRequest};
+use baton_api::settings::SnippetsRequest;
+use baton_base::id::{ChunkHash, GroupName, NodeName};
+use baton_files::file::replace_private;
+use baton_host::keys;
+use baton_mesh::trust::key::SecretKey;
+use baton_protocol::node::Operation;
+use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyReport};
+
+use super::{Body, NodeExtractor, Reply, inspect, parse_param, submit};
+
+/// Directory in memory through which a command of root gets the lines, so that no answer of the API has a password.
+const HANDOFF_DIR: &str = "/run/baton-env";
+
+pub(crate) async fn set(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+    Body(body): Body<SnippetsRequest>,
+) -> Reply<Accepted> {
+    let (group, key): (GroupName, _) =
+        (parse_param(&group)?, SecretKey::from_seed(keys::random_seed().map_err(ApiError::busy)?));
+    let sealed = inspect(&node, move |node_state, _| {
+        node_state.check_all_rights()?;
+        let is_new = !body.dry_run && node_state.snippets(&group).as_ref() != Some(&body.lines);
+        is_new
+            .then(|| {
+                node_state.cluster().seal_snippets(
+                    &group,
+                    &body.lines,
+                    (&key, node_state.id()),
+                    body.person,
+                )
+            })
+            .transpose()
+    });
+    match sealed.await?.0.map_err(|rejection| ApiError::refused(rejection.to_string()))? {
+        Some(sealed) => submit(&node, Operation::SetSnippets(sealed)).await,
+        None => Ok(Json(Accepted::default())),
+    }
+}
+
+pub(crate) async fn write_handoff_file(
+    State(node): NodeExtractor,
+    Path(group): Path<String>,
+) -> Reply<Option<PathBuf>> {
+    let group: GroupName = parse_param(&group)?;
+    let Some(lines) = inspect(&node, move |node_state, _| node_state.snippets(&group)).await?.0
+    else {
+        return Ok(Json(None));
+    };
+    let file = PathBuf::from(format!(
+        "{HANDOFF_DIR}/lines-{}",
+        ChunkHash(keys::random_seed().map_err(ApiError::busy)?)
+    ));
+    replace_private(&file, &serde_json::json!(lines).to_string())
+        .map_err(|error| ApiError::busy(format!("{}: {error}", file.display())))?;
+    Ok(Json(Some(file)))
+}
+
+pub(crate) async fn waive_consistency_check(
+    State(handle): NodeExtractor,
+    Path((group, name)): Path<(String, String)>,
+    Body(AdminRequest { person }): Body<AdminRequest>,
+) -> Reply<Accepted> {
+    let (group, server_name): (GroupName, NodeName) = (parse_param(&group)?, parse_param(&name)?);
+    let found = inspect(&handle, move |node_state, _| {
+        node_state
+            .cluster()
+            .members()
+            .iter()
+            .find(|(_, member)| member.name == server_name)
+            .map(|(id, _)| *id)
+    });
+    let node =
+        found.await?.0.ok_or_else(|| ApiError::refused(format!("there is no server {name}")))?;
+    submit(
+        &handle,
+        Operation::ReportConsistency(ConsistencyReport {
+            group,
+            node,
+            lines: None,
+            parity: Consistency::Waived,
+            person,
+        }),
+    )
+    .await
+}

@@ -1,0 +1,161 @@
+//! Sign-in of operators. Whoever can use the API's socket gets a link, which a browser exchanges for a session.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use baton_base::time::Instant;
+use data_encoding::BASE64URL_NOPAD;
+use serde::Serialize;
+use tokio::net::TcpListener;
+
+use crate::state_db::STATE_FILE;
+use baton_api::error::{ApiError, ApiErrorKind};
+use baton_api::monitoring::SignInLink;
+use baton_files::file::replace_private;
+use baton_host::{clock, keys};
+
+/// Time in which a link must be opened.
+const LINK_TTL: Duration = Duration::from_secs(5 * 60);
+
+/// Time for which a person stays signed in.
+const SESSION_TTL: Duration = Duration::from_secs(3_600);
+
+/// Number of links, and of sessions. A further one ends the oldest.
+const SECRETS_MAX: usize = 32;
+
+/// File in the data directory of a node that has never shown its page without a sign-in.
+const SIGN_IN_MARKER_FILE: &str = "web-sign-in";
+
+/// Returns whether the page needs a sign-in by default. The first start of a node decides that, so an upgrade changes nothing.
+pub(crate) fn is_new_installation(data_dir: &Path) -> bool {
+    let (mark, is_first_start) =
+        (data_dir.join(SIGN_IN_MARKER_FILE), !data_dir.join(STATE_FILE).exists());
+    if is_first_start && let Err(error) = replace_private(&mark, "") {
+        tracing::warn!(%error, "from the next start on, the web page needs no sign-in unless node.toml has web_sign_in = true");
+    }
+    is_first_start || mark.exists()
+}
+
+/// Session, as the browser keeps it.
+#[derive(Debug, Serialize)]
+pub(crate) struct WebSession {
+    token: String,
+    person: String,
+    seconds: u64,
+}
+
+/// Secrets that stand for people, the oldest first. Only hashes are kept, and their comparison takes constant time.
+#[derive(Debug, Default)]
+struct SecretStore(VecDeque<(blake3::Hash, String, Instant)>);
+
+impl SecretStore {
+    fn issue(&mut self, user: String, expires_at: Instant) -> Result<String, ApiError> {
+        let secret = BASE64URL_NOPAD.encode(&keys::random_seed().map_err(ApiError::busy)?);
+        self.0.push_back((blake3::hash(secret.as_bytes()), user, expires_at));
+        if self.0.len() > SECRETS_MAX {
+            self.0.pop_front();
+        }
+        Ok(secret)
+    }
+
+    fn user(&self, secret: &str, now: Instant) -> Option<String> {
+        let hash = blake3::hash(secret.as_bytes());
+        let found =
+            self.0.iter().find(|(known, _, expires_at)| *known == hash && now < *expires_at);
+        found.map(|(_, user, _)| user.clone())
+    }
+
+    fn revoke(&mut self, secret: &str) {
+        let hash = blake3::hash(secret.as_bytes());
+        self.0.retain(|(known, ..)| *known != hash);
+    }
+}
+
+#[derive(Debug, Default)]
+struct WebAuthState {
+    /// Address of the page, or why it is not served; `None` if the page is off.
+    address: Option<Result<SocketAddr, String>>,
+    links: SecretStore,
+    sessions: SecretStore,
+}
+
+/// Links and sessions of one node. They end with the daemon. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct WebAuth(Arc<Mutex<WebAuthState>>);
+
+impl WebAuth {
+    /// Opens the port of the page. An error goes to the log, and to whoever asks for a link.
+    pub(crate) async fn bind(&self, address: SocketAddr) -> Option<TcpListener> {
+        let bound = TcpListener::bind(address).await.map_err(|error| {
+            format!("the web page cannot use {address}: {error}. Set web_listen in /etc/baton/node.toml, and run: baton config reload")
+        });
+        let bound = bound.inspect_err(|reason| tracing::warn!("{reason}"));
+        self.lock().address = Some(bound.as_ref().map(|_| address).map_err(String::clone));
+        bound.ok()
+    }
+
+    /// Makes a link for a person.
+    pub(crate) fn create_link(&self, user: String) -> Result<SignInLink, ApiError> {
+        let mut state = self.lock();
+        let off = || {
+            Err("the web page is off on this server: set web_listen in /etc/baton/node.toml, and run: baton config reload".to_owned())
+        };
+        let address = state.address.clone().unwrap_or_else(off).map_err(ApiError::refused)?;
+        let code = state.links.issue(user, clock::now().after(LINK_TTL))?;
+        Ok(SignInLink { address, code, seconds: LINK_TTL.as_secs() })
+    }
+
+    /// Exchanges the code of a link for a session.
+    pub(crate) fn sign_in(&self, code: &str) -> Result<WebSession, ApiError> {
+        let (mut state, now) = (self.lock(), clock::now());
+        let user = state
+            .links
+            .user(code, now)
+            .ok_or_else(|| forbidden("this link was used already, or has expired"))?;
+        state.links.revoke(code);
+        let token = state.sessions.issue(user.clone(), now.after(SESSION_TTL))?;
+        Ok(WebSession { token, person: user, seconds: SESSION_TTL.as_secs() })
+    }
+
+    pub(crate) fn sign_out(&self, token: &str) {
+        self.lock().sessions.revoke(token);
+    }
+
+    /// Returns the person of a session.
+    pub(crate) fn session_user(&self, token: &str) -> Result<String, ApiError> {
+        self.lock()
+            .sessions
+            .user(token, clock::now())
+            .ok_or_else(|| forbidden("you are not signed in any more"))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WebAuthState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn forbidden(reason: &str) -> ApiError {
+    ApiError::new(
+        ApiErrorKind::Forbidden,
+        format!("{reason}. For a new link, run on this server: baton web"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_expire_and_the_oldest_is_evicted() {
+        let (mut secrets, expires_at) = (SecretStore::default(), Instant::ZERO.after(LINK_TTL));
+        let first = secrets.issue("ann".to_owned(), expires_at).unwrap();
+        assert_eq!(secrets.user(&first, Instant::ZERO).as_deref(), Some("ann"));
+        assert_eq!(secrets.user(&first, expires_at), None);
+        assert_eq!(secrets.user("", Instant::ZERO), None);
+        (0..SECRETS_MAX).for_each(|_| _ = secrets.issue(String::new(), expires_at));
+        assert_eq!(secrets.user(&first, Instant::ZERO), None);
+    }
+}

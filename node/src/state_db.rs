@@ -1,0 +1,271 @@
+//! Small durable state of the node: one table of keys and values, written in atomic batches.
+
+use baton_files::access::FileAccess;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::ErrorKind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use baton_base::codec;
+use baton_base::disk::{DiskKey, DiskValue, Write, WriteBatch, WriteToken};
+use redb::backends::InMemoryBackend;
+use redb::{
+    Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
+};
+use tokio::sync::mpsc;
+
+use crate::disk_reserve::DiskReserve;
+
+const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
+
+/// File in the data directory with the small durable state: the log, and what must survive a crash.
+pub const STATE_FILE: &str = "state.redb";
+
+/// Batches that one sync may cover.
+const BATCHES_PER_SYNC: usize = 256;
+
+/// Pause between two attempts to write to a full disk.
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reason why the state cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateDbError {
+    /// The database reports an error.
+    #[error("the state in {path} cannot be used: {cause}")]
+    Database {
+        /// Path.
+        path: String,
+        /// Message of the database.
+        cause: String,
+    },
+    /// A key is unknown to this version.
+    #[error("the state in {path} was written by another version of baton: {cause}")]
+    UnknownKey {
+        /// Path.
+        path: String,
+        /// Message of the decoder.
+        cause: String,
+    },
+}
+
+/// State on disk, and the channels to change it.
+pub(crate) struct StateDb {
+    /// State that was there at the start.
+    pub(crate) stored: BTreeMap<DiskKey, DiskValue>,
+    /// Channel for batches, in order.
+    pub(crate) batches: mpsc::UnboundedSender<WriteBatch>,
+    /// Tokens of the synced batches. The channel closes when the disk fails.
+    pub(crate) synced: mpsc::UnboundedReceiver<WriteToken>,
+    pub(crate) disk_space: DiskSpace,
+}
+
+/// Whether the state waits for room on its disk. Clones share this.
+#[derive(Clone)]
+pub(crate) struct DiskSpace {
+    directory: PathBuf,
+    is_full: Arc<AtomicBool>,
+}
+
+impl DiskSpace {
+    pub(crate) fn reserve(&self) -> DiskReserve {
+        DiskReserve::new(&self.directory)
+    }
+
+    /// Says what is full, while the state cannot be written.
+    pub(crate) fn full_disk_message(&self) -> Option<String> {
+        self.is_full.load(Ordering::Relaxed).then(|| {
+            let (what, du_command) = match free_inodes(&self.directory) {
+                Some(0) => ("has no inodes left", "du --inodes -xd2"),
+                _ => ("is full", "du -xahd2"),
+            };
+            format!(
+                "the disk of {0} {what}. The services go on, but this server takes no release until there is room. To see what \
+                 fills it: {du_command} $(stat -c %m {0}) | sort -h | tail",
+                self.directory.display()
+            )
+        })
+    }
+}
+
+/// Returns the number of files that can still be made on a disk; `None` if its file system has no such limit.
+pub(crate) fn free_inodes(directory: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(directory).ok()?;
+    (disk.f_files > 0).then_some(disk.f_favail)
+}
+
+/// Opens the state in `path`, and creates it if it is not there. On a full disk, the state is only read, and batches wait.
+pub(crate) fn open(path: &Path) -> Result<StateDb, StateDbError> {
+    let (database, stored) = match open_database(path) {
+        Ok(database) => {
+            let stored = read_decoded(&database, path)?;
+            (Some(database), stored)
+        }
+        Err(error) if is_full(&error) && path.exists() => (None, read_copy(path)?),
+        Err(error) => return Err(database_error(path, &error)),
+    };
+    // The node limits the waiting batches: a voter's `HELD_MAX`, a journal for each group, an address book and
+    // a fleet now and then. If the loop blocked here, it could not take the events
+    // that it waits for.
+    let (batches, batch_rx) = mpsc::unbounded_channel();
+    let (synced_tx, synced) = mpsc::unbounded_channel();
+    let room = DiskSpace {
+        directory: path.with_file_name("").components().collect(),
+        is_full: Arc::default(),
+    };
+    let writer = StateWriter { path: path.to_owned(), database, room: room.clone() };
+    std::thread::Builder::new()
+        .name("disk".to_owned())
+        .spawn(move || writer.write_all(batch_rx, &synced_tx))
+        .map_err(|it| database_error(path, &it))?;
+    Ok(StateDb { stored, batches, synced, disk_space: room })
+}
+
+/// Opens the database, and makes sure that it can be written.
+fn open_database(path: &Path) -> Result<Database, redb::Error> {
+    // redb itself would create a file that everyone can read.
+    FileAccess::Private.open_or_create(path)?;
+    let database = Database::create(path)?;
+    write(&database, &[])?;
+    Ok(database)
+}
+
+fn is_full(error: &redb::Error) -> bool {
+    matches!(error, redb::Error::Io(it) if matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+}
+
+fn database_error(path: &Path, cause: &dyn Display) -> StateDbError {
+    StateDbError::Database { path: path.display().to_string(), cause: cause.to_string() }
+}
+
+fn read_decoded(
+    database: &Database,
+    path: &Path,
+) -> Result<BTreeMap<DiskKey, DiskValue>, StateDbError> {
+    let mut decoded = BTreeMap::new();
+    for (key, value) in read(database).map_err(|it| database_error(path, &it))? {
+        let key = codec::decode(&key).map_err(|error| StateDbError::UnknownKey {
+            path: path.display().to_string(),
+            cause: error.to_string(),
+        })?;
+        decoded.insert(key, value.into());
+    }
+    Ok(decoded)
+}
+
+/// Reads the state in `path` from a copy in memory. redb writes to each file that it opens, and this one stays as it is.
+pub fn read_copy(path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, StateDbError> {
+    let (bytes, copy) =
+        (std::fs::read(path).map_err(|it| database_error(path, &it))?, InMemoryBackend::new());
+    copy.set_len(bytes.len() as u64)
+        .and_then(|()| copy.write(0, &bytes))
+        .map_err(|it| database_error(path, &it))?;
+    // redb panics at some kinds of damage.
+    let read = catch_unwind(AssertUnwindSafe(|| {
+        let database = Database::builder().create_with_backend(copy);
+        read_decoded(&database.map_err(|it| database_error(path, &it))?, path)
+    }));
+    read.unwrap_or_else(|_| Err(database_error(path, &"the file is damaged")))
+}
+
+/// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
+pub fn replace(path: &Path, writes: Vec<Write>) -> Result<(), StateDbError> {
+    let new = path.with_extension("new");
+    FileAccess::Private
+        .open_or_create(&new)
+        .and_then(|file| file.set_len(0))
+        .map_err(|it| database_error(&new, &it))?;
+    let database = Database::create(&new).map_err(|it| database_error(&new, &it))?;
+    write(&database, &[WriteBatch { token: WriteToken::default(), writes }])
+        .map_err(|it| database_error(&new, &it))?;
+    drop(database);
+    std::fs::rename(&new, path).map_err(|it| database_error(path, &it))
+}
+
+type RawEntries = Vec<(Vec<u8>, Vec<u8>)>;
+
+fn read(database: &Database) -> Result<RawEntries, redb::Error> {
+    let transaction = database.begin_read()?;
+    let table = match transaction.open_table(STATE) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+        table => table?,
+    };
+    let mut pairs = Vec::new();
+    for entry in table.iter()? {
+        let (key, value) = entry?;
+        pairs.push((key.value().to_vec(), value.value().to_vec()));
+    }
+    Ok(pairs)
+}
+
+/// Thread that writes the batches.
+struct StateWriter {
+    path: PathBuf,
+    /// Open database. redb refuses all work after an error, until it is opened again.
+    database: Option<Database>,
+    room: DiskSpace,
+}
+
+impl StateWriter {
+    /// Writes batches until the channel closes or the disk fails. After a failure nothing is confirmed, because
+    /// later messages would rely on unsaved state. A full disk is waited for.
+    fn write_all(
+        mut self,
+        mut batches: mpsc::UnboundedReceiver<WriteBatch>,
+        synced: &mpsc::UnboundedSender<WriteToken>,
+    ) {
+        let mut waiting = Vec::new();
+        while let Some(first) = batches.blocking_recv() {
+            waiting.push(first);
+            while waiting.len() < BATCHES_PER_SYNC {
+                let Ok(next) = batches.try_recv() else { break };
+                waiting.push(next);
+            }
+            while let Err(error) = self.write(&waiting) {
+                if !is_full(&error) || synced.is_closed() {
+                    return tracing::error!(%error, "the state cannot be written");
+                }
+                if self.room.reserve().release_piece() {
+                    continue;
+                }
+                self.room.is_full.store(true, Ordering::Relaxed);
+                std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
+            }
+            if self.room.is_full.swap(false, Ordering::Relaxed) {
+                tracing::info!("the disk has room again");
+            }
+            // The node acts on what it has stored, and that needs room, too.
+            self.room.reserve().make_room();
+            for batch in waiting.drain(..) {
+                let _ = synced.send(batch.token);
+            }
+        }
+    }
+
+    fn write(&mut self, batches: &[WriteBatch]) -> Result<(), redb::Error> {
+        let database = self.database.take().map_or_else(|| open_database(&self.path), Ok)?;
+        write(&database, batches)?;
+        self.database = Some(database);
+        Ok(())
+    }
+}
+
+/// Writes all batches in one commit. redb syncs at the end of it.
+fn write(database: &Database, batches: &[WriteBatch]) -> Result<(), redb::Error> {
+    let transaction = database.begin_write()?;
+    {
+        let mut table = transaction.open_table(STATE)?;
+        for (key, value) in batches.iter().flat_map(|batch| &batch.writes) {
+            let key = codec::encode(key);
+            match value {
+                Some(value) => drop(table.insert(key.as_slice(), &**value)?),
+                None => drop(table.remove(key.as_slice())?),
+            }
+        }
+    }
+    transaction.commit()?;
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Small pieces that several pages use.
+
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
+use baton_release::origin::short_commit;
+use jiff::Timestamp;
+use maud::{Markup, html};
+
+use baton_api::view::RolloutState;
+
+/// Returns a moment in UTC. The browser turns it into local time.
+pub(super) fn time(unix: u64) -> Markup {
+    let moment =
+        i64::try_from(unix).ok().and_then(|it| Timestamp::from_second(it).ok()).unwrap_or_default();
+    html! { time datetime=(moment) { (moment.strftime("%F %T UTC")) } }
+}
+
+/// Marks the commands in a message. Each begins with `baton` after a colon or a bracket, and ends with its clause.
+pub(super) fn highlight_commands(text: &str) -> Markup {
+    // A loop and a limit, because another server chooses the text.
+    let text = shorten(text, REASON_BYTES_MAX);
+    let (mut rest, mut parts) = (text.as_str(), Vec::new());
+    while let Some((before, command, after)) = first_command(rest) {
+        parts.push(html! { (before) code { (command) } });
+        rest = after;
+    }
+    html! { @for part in parts { (part) } (rest) }
+}
+
+/// Returns the text before the first command, the command, and the text after it.
+fn first_command(text: &str) -> Option<(&str, &str, &str)> {
+    let start = |mark: &str| Some(text.find(mark)? + mark.len() - "baton ".len());
+    let (before, rest) =
+        text.split_at_checked([": baton ", "(baton "].into_iter().filter_map(start).min()?)?;
+    let end = [". ", "; ", ", ", ")", "\n"].iter().filter_map(|it| rest.find(it)).min();
+    let (command, after) = rest.split_at_checked(end.unwrap_or(rest.len()))?;
+    Some((before, command, after))
+}
+
+/// Returns the badge of a rollout that is paused only for an approval.
+pub(super) fn approval_badge() -> Markup {
+    html! { span.badge.due { "approval due" } }
+}
+
+pub(super) fn badge(state: RolloutState) -> Markup {
+    let (class, label) = match state {
+        RolloutState::Forward => ("new", "under way"),
+        RolloutState::Blocked => ("down", "blocked"),
+        RolloutState::Paused => ("busy", "paused"),
+        RolloutState::RollingBack => ("busy", "rolling back"),
+        RolloutState::Done => ("good", "done"),
+        RolloutState::RolledBack => ("down", "rolled back"),
+        RolloutState::Aborted => ("idle", "aborted"),
+    };
+    html! { span.badge.(class) { (label) } }
+}
+
+/// Returns the first digits of a commit, as a link if its repository has an address on the web.
+pub(super) fn commit(id: &str, repository: Option<&str>) -> Markup {
+    let short = html! { code { (short_commit(id)) } };
+    let web = repository.filter(|it| it.starts_with("https://"));
+    match web.map(|it| it.trim_end_matches(".git")) {
+        Some(repository) => html! { a href={ (repository) "/commit/" (id) } { (short) } },
+        None => short,
+    }
+}
+
+pub(super) fn group_link(name: &str) -> Markup {
+    html! { a href={ "/groups/" (name) } { (name) } }
+}
+
+/// Returns a table that scrolls by itself if it is too wide, also by keyboard.
+pub(super) fn table(name: &str, head: &[&str], rows: &Markup) -> Markup {
+    html! {
+        .scroll role="region" aria-label=(name) tabindex="0" {
+            table {
+                thead { tr { @for cell in head { th scope="col" { (cell) } } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_marked_and_everything_is_escaped() {
+        let html =
+            highlight_commands("<b> failed: baton doctor. Or (baton status) ü").into_string();
+        assert_eq!(
+            html,
+            "&lt;b&gt; failed: <code>baton doctor</code>. Or (<code>baton status</code>) ü"
+        );
+        assert!(highlight_commands(&"(baton )".repeat(100_000)).into_string().len() < 10_000);
+        assert!(!commit("1", Some("javascript:alert(1)")).into_string().contains("href"));
+    }
+}

@@ -1,0 +1,52 @@
+//! Protection of the page against other sites that are open in the same browser.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+
+/// Headers of every answer. The page loads nothing from other hosts, runs no inline script, and appears in no frame.
+const SECURITY_HEADERS: [(HeaderName, &str); 4] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "no-referrer"),
+    (header::CACHE_CONTROL, "no-store"),
+];
+
+/// Refuses requests for unknown names. Another site could point its own name at this address, and would then be allowed to read
+/// the page (DNS rebinding).
+pub(super) async fn check(
+    State(names): State<Arc<[String]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let host =
+        request.headers().get(header::HOST).and_then(|it| Authority::try_from(it.as_bytes()).ok());
+    let host = host
+        .map(|authority| authority.host().trim_matches(['[', ']']).to_ascii_lowercase())
+        .unwrap_or_default();
+    let mut response = match host == "localhost"
+        || host.parse::<IpAddr>().is_ok()
+        || names.contains(&host)
+    {
+        true => next.run(request).await,
+        false => {
+            let text = format!(
+                "baton does not serve its page under this name. Use the IP address, or add this line at the top of \
+                 /etc/baton/node.toml, and run `baton config reload`:\n\nweb_names = [\"{host}\"]\n"
+            );
+            (StatusCode::MISDIRECTED_REQUEST, text).into_response()
+        }
+    };
+    response
+        .headers_mut()
+        .extend(SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
