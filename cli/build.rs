@@ -5,12 +5,12 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-const FOLD: &str = "-Wl,--icf=all";
+const ICF_FLAG: &str = "-Wl,--icf=all";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if links_with(FOLD) == Some(true) {
-        println!("cargo::rustc-link-arg-bins={FOLD}");
+    if links_with(ICF_FLAG) == Some(true) {
+        println!("cargo::rustc-link-arg-bins={ICF_FLAG}");
     }
 }
 
@@ -24,7 +24,7 @@ fn links_with(argument: &str) -> Option<bool> {
     rustc.args(["-", "--target", &env::var("TARGET").ok()?, &format!("-Clink-arg={argument}")]);
     rustc.args(env::var("CARGO_ENCODED_RUSTFLAGS").ok()?.split_terminator('\x1f'));
     rustc.arg("-o").arg(Path::new(&env::var_os("OUT_DIR")?).join("empty"));
-    let mut running = rustc.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
-    running.stdin.take()?.write_all(b"fn main() {}").ok()?;
-    Some(running.wait().ok()?.success())
+    let mut child = rustc.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    child.stdin.take()?.write_all(b"fn main() {}").ok()?;
+    Some(child.wait().ok()?.success())
 }

@@ -22,7 +22,7 @@ pub fn main() -> ExitCode {
     // The shim is this program, too. It must stay small, so it runs before anything else is set up.
     let mut arguments = std::env::args_os().skip(1).peekable();
     if baton_host::kernel::CAN_SERVE && arguments.next().is_some_and(|first| first == "shim") {
-        return match arguments.next_if(|word| word == rescue::COMMAND) {
+        return match arguments.next_if(|arg| arg == rescue::COMMAND) {
             Some(_) => rescue::main(arguments),
             None => baton_service::shim::main(arguments),
         };

@@ -1,7 +1,7 @@
 //! Entry point of the program; the library beside it has all the code.
 
 #[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
-mod older_glibc;
+mod glibc_compat;
 
 use std::process::ExitCode;
 

@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
-pub use baton_users::load::Served;
-use baton_users::load::{Expected, Load, Request};
+pub use baton_users::load::LoadStats;
+use baton_users::load::{ExpectedResponse, LoadGenerator, LoadRequest};
 
 /// Maximum size of a request's body.
 const BODY_BYTES_MAX: u64 = 16 * 1024;
 
 /// Client that sends requests at a steady rate until [`Client::finish`].
-pub struct Client(Load);
+pub struct Client(LoadGenerator);
 
 impl Client {
     /// Starts to send `per_second` requests per second to a port of this host.
@@ -26,11 +26,12 @@ impl Client {
     /// Like [`Client::browse`], for another page. A page that refuses a POST now may go on doing so, with the same status.
     pub fn browse_at(front: SocketAddr, path: &'static str, per_second: u32) -> Self {
         let request =
-            move |to, number| Request { path: path.to_owned(), ..of_a_browser(to, number) };
-        let refusal = request(front, 0).status().ok().filter(|status| (400..500).contains(status));
+            move |to, number| LoadRequest { path: path.to_owned(), ..of_a_browser(to, number) };
+        let refusal =
+            request(front, 0).fetch_status().ok().filter(|status| (400..500).contains(status));
         Self::send(front, per_second, move |to, number| match (request(to, number), refusal) {
-            (post @ Request { body: Some(_), .. }, Some(status)) => {
-                Request { expects: Expected::PageOr(status), ..post }
+            (post @ LoadRequest { body: Some(_), .. }, Some(status)) => {
+                LoadRequest { expected: ExpectedResponse::PageOr(status), ..post }
             }
             (other, _) => other,
         })
@@ -39,10 +40,10 @@ impl Client {
     fn send(
         front: SocketAddr,
         per_second: u32,
-        request: impl Fn(SocketAddr, u64) -> Request + Send + Sync + 'static,
+        request: impl Fn(SocketAddr, u64) -> LoadRequest + Send + Sync + 'static,
     ) -> Self {
         Self(crate::priority::first(|| {
-            Load::start(per_second, move |number| Ok(request(front, number)))
+            LoadGenerator::start(per_second, move |number| Ok(request(front, number)))
         }))
     }
 
@@ -52,39 +53,41 @@ impl Client {
     }
 
     /// Like [`Client::finish`], once this many requests have ended. A fast machine may have done the work of the test before.
-    pub fn finish_after(self, requests: u64) -> Served {
+    pub fn finish_after(self, requests: u64) -> LoadStats {
         crate::mesh::wait("enough requests", || (self.requests() >= requests).then_some(()));
         self.finish()
     }
 
     /// Starts no more requests, waits for those in progress, and returns the results.
-    pub fn finish(self) -> Served {
+    pub fn finish(self) -> LoadStats {
         self.0.finish()
     }
 }
 
 /// Returns a request to `testd`. Of every ten, four are POSTs, one is slow, and three have a new connection.
-fn to_testd(to: SocketAddr, number: u64) -> Request {
+fn to_testd(to: SocketAddr, number: u64) -> LoadRequest {
     // Each body is another one.
     let words = (0..).flat_map(|n: u64| (n ^ (number << 20)).to_le_bytes());
     let body = || words.take(usize::try_from(number * 7_919 % BODY_BYTES_MAX).unwrap()).collect();
     let request = match number % 10 {
-        1 => Request::get(to, "/slow"),
-        2..=5 => {
-            Request { body: Some(body()), expects: Expected::Echo, ..Request::get(to, "/echo") }
-        }
-        _ => Request::get(to, "/ready"),
+        1 => LoadRequest::get(to, "/slow"),
+        2..=5 => LoadRequest {
+            body: Some(body()),
+            expected: ExpectedResponse::Echo,
+            ..LoadRequest::get(to, "/echo")
+        },
+        _ => LoadRequest::get(to, "/ready"),
     };
-    Request { keep: !matches!(number % 10, 0 | 2 | 3), ..request }
+    LoadRequest { keep_alive: !matches!(number % 10, 0 | 2 | 3), ..request }
 }
 
-fn of_a_browser(to: SocketAddr, number: u64) -> Request {
+fn of_a_browser(to: SocketAddr, number: u64) -> LoadRequest {
     let body = number.is_multiple_of(5).then(|| b"item=1".to_vec());
-    Request {
+    LoadRequest {
         body,
-        keep: number.is_multiple_of(2),
-        expects: Expected::Page,
-        ..Request::get(to, "/")
+        keep_alive: number.is_multiple_of(2),
+        expected: ExpectedResponse::Page,
+        ..LoadRequest::get(to, "/")
     }
 }
 
@@ -93,10 +96,13 @@ mod tests {
     use super::*;
 
     /// Returns how many of ten requests have a body, and how many keep their connection.
-    fn bodies_and_kept(request: fn(SocketAddr, u64) -> Request) -> [usize; 2] {
+    fn bodies_and_kept(request: fn(SocketAddr, u64) -> LoadRequest) -> [usize; 2] {
         let ten: Vec<_> =
             (10..20).map(|number| request(([127, 0, 0, 1], 1).into(), number)).collect();
-        [ten.iter().filter(|it| it.body.is_some()).count(), ten.iter().filter(|it| it.keep).count()]
+        [
+            ten.iter().filter(|it| it.body.is_some()).count(),
+            ten.iter().filter(|it| it.keep_alive).count(),
+        ]
     }
 
     #[test]

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use baton_users::probe::{self, Probe, ask};
+use baton_users::probe::{self, ProbeSample, fetch_body};
 
 /// Time for a service to answer. A busy machine may take long, and a slow answer is no outage.
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns the body of a 200 from `/ready`; `None` if the service is down.
 pub fn probe(port: u16) -> Option<String> {
-    ask(local(port), "/ready", SAID_WITHIN).ok()
+    fetch_body(local(port), "/ready", SAID_WITHIN).ok()
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -22,12 +22,12 @@ fn local(port: u16) -> SocketAddr {
 
 /// Returns the id of the process that serves on a port, as the service reports it.
 pub fn pid(port: u16) -> Option<u32> {
-    ask(local(port), "/pid", SAID_WITHIN).ok()?.parse().ok()
+    fetch_body(local(port), "/pid", SAID_WITHIN).ok()?.parse().ok()
 }
 
 /// Probes ports until [`Prober::finish`].
 pub struct Prober {
-    probes: probe::Prober,
+    probes: probe::ReadinessProber,
     log: Arc<Mutex<Vec<Change>>>,
     ports: Vec<u16>,
     begun: Instant,
@@ -70,8 +70,10 @@ impl Prober {
     pub fn start_at(addresses: &[SocketAddr]) -> Self {
         let (log, begun) = (Arc::new(Mutex::new(Vec::new())), Instant::now());
         let (changes, mut up) = (Arc::clone(&log), true);
-        let probes =
-            probe::Prober::start(addresses, SAID_WITHIN, move |Probe { index, began, answer }| {
+        let probes = probe::ReadinessProber::start(
+            addresses,
+            SAID_WITHIN,
+            move |ProbeSample { index, started_at: began, result: answer }| {
                 if answer.is_ok() != up {
                     up = answer.is_ok();
                     changes.lock().unwrap().push(Change {
@@ -81,7 +83,8 @@ impl Prober {
                         up,
                     });
                 }
-            });
+            },
+        );
         Self { probes, log, ports: addresses.iter().map(SocketAddr::port).collect(), begun }
     }
 

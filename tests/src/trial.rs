@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Served};
+use crate::client::{Client, LoadStats};
 use crate::haproxy::Logged;
 use crate::mesh::{Balancer, Mesh, Plan};
 use crate::prober::{Prober, Seen};
@@ -34,7 +34,7 @@ pub struct Judged {
     /// Most services down at once, as a separate program counts them in the prober's log.
     pub second: usize,
     /// Results of the client.
-    pub served: Served,
+    pub served: LoadStats,
     /// Summary of HAProxy's log.
     pub logged: Logged,
     /// Duration of the action.
@@ -109,7 +109,7 @@ impl fmt::Display for Judged {
             self.served.failed,
             self.logged.requests,
             self.logged.failed,
-            self.served.latest.as_millis(),
+            self.served.max_start_delay.as_millis(),
             self.seen.most_down,
             self.seen.ever_down,
             self.took.as_secs_f64(),

@@ -6,7 +6,7 @@ use baton_base::collect::CollectTree as _;
 use clap::Parser as _;
 
 use super::Cli;
-use super::place::Place;
+use super::location::CommandLocation;
 use crate::laptop::relay;
 
 /// Words of a command, and commands of a text, that are decoded.
@@ -14,11 +14,11 @@ const WORDS_MAX: usize = 8;
 const COMMANDS_MAX: usize = 8;
 
 /// Returns a text of the mesh with its commands as the person can type them.
-pub fn for_reader(text: &str) -> String {
-    worded(text, relay::reader())
+pub fn adapt_to_user(text: &str) -> String {
+    rewrite_commands(text, relay::shell_context())
 }
 
-fn worded(text: &str, reader: &ShellContext) -> String {
+fn rewrite_commands(text: &str, context: &ShellContext) -> String {
     let (mut result, mut done) = (String::new(), 0);
     let starts =
         text.match_indices("baton ").chain(text.match_indices("systemctl start ")).collect_set();
@@ -26,11 +26,11 @@ fn worded(text: &str, reader: &ShellContext) -> String {
     let starts = starts.filter(|(before, _)| {
         [": ", "(", "`", "run ", "see ", "or "].iter().any(|lead| before.ends_with(lead))
     });
-    for (before, rest) in starts.take(if reader.user.is_some() { COMMANDS_MAX } else { 0 }) {
+    for (before, rest) in starts.take(if context.user.is_some() { COMMANDS_MAX } else { 0 }) {
         if let (Some(between), Some((fix, length))) =
-            (before.get(done..), decode(before, rest, reader))
+            (before.get(done..), parse_command(before, rest, context))
         {
-            result.extend([between, &fix.parts(reader).1]);
+            result.extend([between, &fix.parts(context).1]);
             done = before.len() + length;
         }
     }
@@ -38,7 +38,7 @@ fn worded(text: &str, reader: &ShellContext) -> String {
 }
 
 /// Returns the shortest command with which `text` begins, and its bytes. Further arguments stay as they are.
-fn decode(before: &str, text: &str, reader: &ShellContext) -> Option<(Fix, usize)> {
+fn parse_command(before: &str, text: &str, context: &ShellContext) -> Option<(Fix, usize)> {
     let line = text
         .split([',', ';', ')', '`', '\'', '"', '\n'])
         .next()?
@@ -48,7 +48,7 @@ fn decode(before: &str, text: &str, reader: &ShellContext) -> Option<(Fix, usize
     let words = Vec::from_iter(line.split(' ').take(WORDS_MAX));
     if let ["systemctl", _, unit, ..] = words[..] {
         let server =
-            before.rsplit([' ', ',', ':']).find(|name| reader.servers.contains_key(*name))?;
+            before.rsplit([' ', ',', ':']).find(|name| context.servers.contains_key(*name))?;
         return Some((Fix::start_unit(unit).on(server), words[..3].join(" ").len()));
     }
     // This one is worded already.
@@ -57,9 +57,9 @@ fn decode(before: &str, text: &str, reader: &ShellContext) -> Option<(Fix, usize
     }
     let (words, cli) = (2..=words.len())
         .find_map(|count| Some((&words[..count], Cli::try_parse_from(&words[..count]).ok()?)))?;
-    let fix = match cli.command.place() {
-        Place::Local(_) => return None,
-        Place::NamedServer(_) => {
+    let fix = match cli.command.location() {
+        CommandLocation::Local(_) => return None,
+        CommandLocation::NamedServer(_) => {
             let sentence = before.rsplit(". ").next()?;
             let named = sentence
                 .rmatch_indices("on ")
@@ -71,7 +71,7 @@ fn decode(before: &str, text: &str, reader: &ShellContext) -> Option<(Fix, usize
                 .filter(|_| words[1] != "join");
             Fix::from_args(words).on(named
                 .chain(subjects)
-                .find(|name| reader.servers.contains_key(*name))
+                .find(|name| context.servers.contains_key(*name))
                 .unwrap_or("SERVER"))
         }
         _ => Fix::from_args(words),
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_advice_gets_the_options_of_its_reader() {
+    fn suggested_commands_get_the_users_options() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect();
         let route = SshRoute { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
         let laptop = ShellContext {
@@ -118,8 +118,11 @@ mod tests {
             ),
             ("note: baton decides soon", "note: baton decides soon"),
         ] {
-            assert_eq!([worded(stored, &laptop), worded(typed, &laptop)], [typed; 2]);
-            assert_eq!(worded(stored, &ShellContext::default()), stored);
+            assert_eq!(
+                [rewrite_commands(stored, &laptop), rewrite_commands(typed, &laptop)],
+                [typed; 2]
+            );
+            assert_eq!(rewrite_commands(stored, &ShellContext::default()), stored);
         }
     }
 }

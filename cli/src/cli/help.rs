@@ -6,7 +6,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use clap::Command;
 
 /// Commands of the first screen, which has 24 lines of 80 characters.
-const FIRST: [(&str, &[(&str, &str)]); 2] = [
+const SHORT_HELP_COMMANDS: [(&str, &[(&str, &str)]); 2] = [
     (
         "Every day",
         &[
@@ -45,8 +45,8 @@ pub const HEADINGS: [(&str, &str); 6] = [
 
 /// Answers `baton help --all`, if that was typed. The `help` of clap takes no option.
 pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
-    let words = Vec::from_iter(std::env::args_os().skip(1));
-    let [help, all] = words.as_slice() else { return None };
+    let args = Vec::from_iter(std::env::args_os().skip(1));
+    let [help, all] = args.as_slice() else { return None };
     if !["help", "--help", "-h"].iter().any(|it| help == it)
         || !["--all", "-a"].iter().any(|it| all == it)
     {
@@ -54,7 +54,7 @@ pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
     }
     let command = command();
     let about = |name| Some((name, command.find_subcommand(name)?.get_about()?.to_string()));
-    let list = list(
+    let list = format_sections(
         &command,
         12,
         HEADINGS.map(|(heading, names)| (heading, names.split(' ').filter_map(about))),
@@ -72,15 +72,19 @@ pub fn show_all(command: impl FnOnce() -> Command) -> Option<CommandResult> {
 }
 
 /// Returns the command with a help that fits on one screen.
-pub fn with_first_screen(command: Command) -> Command {
-    let list = list(&command, 9, FIRST.map(|(heading, rows)| (heading, rows.iter().copied())));
+pub fn with_short_help(command: Command) -> Command {
+    let list = format_sections(
+        &command,
+        9,
+        SHORT_HELP_COMMANDS.map(|(heading, rows)| (heading, rows.iter().copied())),
+    );
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
     command.help_template(format!(
         "{about}\n\n{{usage-heading}} {{usage}}\n\n{list}For one command: baton COMMAND --help. For all commands: baton help --all"
     ))
 }
 
-fn list<'a, const N: usize>(
+fn format_sections<'a, const N: usize>(
     command: &Command,
     width: usize,
     sections: [(&str, impl Iterator<Item = (&'a str, impl std::fmt::Display)>); N],

@@ -2,7 +2,7 @@
 
 pub mod advice;
 mod help;
-mod place;
+mod location;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,10 +19,10 @@ use crate::commands::{
 };
 use crate::demo;
 use crate::laptop::Laptop;
-use crate::laptop::relay::{self, Relay};
-use crate::options::shared::Shared;
-use crate::terminal::output::tell_line;
-use place::Place;
+use crate::laptop::relay::{self, RelayedCommand};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::eprint_line;
+use location::CommandLocation;
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.
 ///
@@ -34,13 +34,13 @@ use place::Place;
 #[command(name = "baton", version, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]
-    pub shared: Shared,
+    pub shared: GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
 
 /// Time in which the daemon's background tasks must end.
-const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -62,7 +62,7 @@ enum Command {
     Restart(restart::Arguments),
     /// Set, import or list the variables and secrets of a group.
     #[command(subcommand)]
-    Env(env::Command),
+    Env(env::EnvSubcommand),
     Run(run::Arguments),
     Guard(guard::Arguments),
     Drain(drain::DrainArguments),
@@ -76,32 +76,32 @@ enum Command {
 
     /// Show or control a rollout.
     #[command(subcommand)]
-    Rollout(rollout::Command),
+    Rollout(rollout::RolloutSubcommand),
     /// List, make, fetch or repair releases.
     #[command(subcommand)]
-    Release(release::Command),
+    Release(release::ReleaseSubcommand),
     /// Create, show, set or remove groups.
     #[command(subcommand)]
-    Group(group::Command),
+    Group(group::GroupSubcommand),
     #[command(alias = "nodes")]
     Server(server::Arguments),
     /// Make, list or remove keys with which CI systems and servers deploy.
     #[command(subcommand, alias = "credential")]
-    Key(key::Command),
+    Key(key::KeySubcommand),
     Token(token::Arguments),
     Follow(follow::Arguments),
     /// Settle a task of a release, such as a migration, that has failed or was interrupted.
     #[command(subcommand)]
-    Task(task::Command),
+    Task(task::TaskSubcommand),
     /// Show scheduled jobs, and what became of their runs.
     #[command(subcommand)]
-    Job(job::Command),
+    Job(job::JobSubcommand),
     Gate(gate::Arguments),
     #[command(alias = "permits")]
     Permit(permit::Arguments),
     /// Configure the load balancer in front of a group.
     #[command(subcommand)]
-    Lb(lb::Command),
+    Lb(lb::LbSubcommand),
 
     Web(web::Arguments),
     Events(events::Arguments),
@@ -119,11 +119,11 @@ enum Command {
     Unadopt(adopt::UnadoptArguments),
     /// Explain node.toml and baton.toml, or change the node.toml of a server.
     #[command(subcommand)]
-    Config(config::Command),
+    Config(config::ConfigSubcommand),
     #[command(alias = "node")]
     Daemon(Box<daemon::Arguments>),
     /// Try baton on this machine alone, with twenty nodes and a load balancer.
-    Demo(demo::Args),
+    Demo(demo::Arguments),
 
     Upgrade(upgrade::Arguments),
     Level(level::Arguments),
@@ -170,46 +170,48 @@ enum Command {
     Package(install::PackageArguments),
 
     #[command(hide = true, name = "demo-service")]
-    DemoService(demo::service::Args),
+    DemoService(demo::service::Arguments),
     #[command(hide = true, name = "demo-reaper")]
-    DemoReaper(demo::reaper::Args),
+    DemoReaper(demo::reaper::Arguments),
 }
 
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
     if let Some(shown) = help::show_all(Cli::command) {
-        return shown.map_or_else(report, Into::into);
+        return shown.map_or_else(report_failure, Into::into);
     }
-    let matches = help::with_first_screen(Cli::command()).get_matches();
+    let matches = help::with_short_help(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(CommandError::error(error)),
+        Err(error) => return report_failure(CommandError::error(error)),
     };
     let is_daemon = matches!(cli.command, Command::Daemon(_));
     // Run on a worker: between this thread and a worker, each message would cost a context switch.
-    let done = runtime.block_on(runtime.spawn(act(cli)));
-    let code = done.unwrap_or_else(|panic| Err(CommandError::error(panic))).unwrap_or_else(report);
+    let joined = runtime.block_on(runtime.spawn(dispatch(cli)));
+    let code = joined
+        .unwrap_or_else(|panic| Err(CommandError::error(panic)))
+        .unwrap_or_else(report_failure);
     // Tasks that still block must not keep the program from ending. The daemon also kills the commands that it runs.
-    runtime.shutdown_timeout(if is_daemon { SHUTDOWN_WITHIN } else { Duration::ZERO });
+    runtime.shutdown_timeout(if is_daemon { SHUTDOWN_TIMEOUT } else { Duration::ZERO });
     code
 }
 
-fn report(failed: CommandError) -> ExitCode {
+fn report_failure(failed: CommandError) -> ExitCode {
     let message =
-        if relay::is_relayed() { advice::for_reader(&failed.message) } else { failed.message };
-    tell_line(&format!("baton: {message}"));
+        if relay::is_relayed() { advice::adapt_to_user(&failed.message) } else { failed.message };
+    eprint_line(&format!("baton: {message}"));
     failed.exit.into()
 }
 
-async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError> {
-    tokio::spawn(relay::hang_up_with_connection());
+async fn dispatch(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError> {
+    tokio::spawn(relay::exit_on_disconnect());
     if let Command::Env(command) = &command {
         command.check_arguments()?;
     }
-    let place = command.place();
-    let needs_node = place.needs_node();
-    if !matches!(place, Place::Local(_)) {
+    let location = command.location();
+    let needs_node = location.needs_node();
+    if !matches!(location, CommandLocation::Local(_)) {
         shared.laptop = Laptop::find(&shared)?;
     }
     if command.uses_key(&shared) {
@@ -220,33 +222,34 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError>
         command.check_without_daemon(&shared)?;
     }
     if let Some(laptop) = &shared.laptop {
-        relay::set_reader(laptop.reader(&shared));
+        relay::set_shell_context(laptop.shell_context(&shared));
     }
-    let entered = match (&shared.laptop, place) {
-        (Some(laptop), Place::AnyServer(feed)) => {
-            Some((Relay::typed()?.with_input(feed), laptop.enter()?))
+    let relay_target = match (&shared.laptop, location) {
+        (Some(laptop), CommandLocation::AnyServer(stdin)) => {
+            Some((RelayedCommand::from_command_line()?.with_input(stdin), laptop.connect()?))
         }
-        (Some(laptop), Place::NamedServer(feed)) => {
+        (Some(laptop), CommandLocation::NamedServer(stdin)) => {
             let relay = match &command {
-                Command::Join(arguments) => arguments.relay(feed)?,
-                _ => Relay::typed()?.with_input(feed),
+                Command::Join(arguments) => arguments.relay(stdin)?,
+                _ => RelayedCommand::from_command_line()?.with_input(stdin),
             };
-            Some((relay, laptop.enter_named()?))
+            Some((relay, laptop.connect_explicit()?))
         }
         _ => None,
     };
-    if let Some((relay, server)) = entered {
+    if let Some((relay, server)) = relay_target {
         let status = relay.status(&server).await?;
         if let Some(laptop) = shared.laptop.as_ref().filter(|_| status.success()) {
             match &command {
-                Command::Leave(_) => laptop.note(|project| project.forget(&server.host))?,
-                Command::Server(server::Arguments {
-                    command: Some(server::Command::Remove { node, .. }),
-                }) => laptop.note(|project| project.forget(node.as_str()))?,
-                // Only this server can let new ones in now.
-                Command::Recover(_) => {
-                    laptop.note(|project| project.put_at(0, server.login.clone()))?
+                Command::Leave(_) => {
+                    laptop.update_project(|project| project.forget(&server.host))?
                 }
+                Command::Server(server::Arguments {
+                    command: Some(server::ServerSubcommand::Remove { node, .. }),
+                }) => laptop.update_project(|project| project.forget(node.as_str()))?,
+                // Only this server can let new ones in now.
+                Command::Recover(_) => laptop
+                    .update_project(|project| project.insert_entry(0, server.login.clone()))?,
                 _ => {}
             }
         }
@@ -263,70 +266,70 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, CommandError>
              Run this command on a server, or over ssh: baton connect USER@SERVER",
         ));
     }
-    let shared = &shared;
+    let globals = &shared;
     let outcome = match command {
         // The demo has exit codes of its own, as it checks whether baton keeps its promises.
-        Command::Demo(arguments) => return Ok(demo::run(arguments, shared.output).await),
+        Command::Demo(arguments) => return Ok(demo::run(arguments, globals.output).await),
         Command::DemoService(arguments) => return Ok(demo::service::run(arguments).await),
         Command::DemoReaper(arguments) => return Ok(demo::reaper::run(&arguments)),
         // These two end with the exit code of their command.
-        Command::Guard(arguments) => return guard::run(shared, arguments).await,
-        Command::Run(arguments) => return run::run(shared, arguments).await,
-        Command::Deploy(arguments) => deploy::run(shared, arguments).await,
-        Command::Rollback(arguments) => rollout::rollback::run(shared, arguments).await,
-        Command::Plan(arguments) => deploy::preview(shared, arguments).await,
-        Command::Logs(arguments) => logs::run(shared, arguments).await,
-        Command::Env(command) => env::run(shared, command).await,
-        Command::Restart(arguments) => restart::run(shared, arguments).await,
-        Command::Rollout(arguments) => rollout::run(shared, arguments).await,
-        Command::Release(arguments) => release::run(shared, arguments).await,
-        Command::Group(arguments) => group::run(shared, arguments).await,
-        Command::Server(arguments) => server::run(shared, arguments).await,
-        Command::Key(arguments) => key::run(shared, arguments).await,
-        Command::Token(arguments) => token::run(shared, arguments).await,
-        Command::Follow(arguments) => follow::run(shared, arguments).await,
-        Command::Task(arguments) => task::run(shared, arguments).await,
-        Command::Job(arguments) => job::run(shared, arguments).await,
-        Command::Gate(arguments) => gate::run(shared, arguments).await,
-        Command::Permit(arguments) => permit::run(shared, arguments).await,
-        Command::Lb(arguments) => lb::run(shared, arguments).await,
-        Command::Events(arguments) => events::run(shared, arguments).await,
-        Command::Init(arguments) => init::run(shared, arguments).await,
-        Command::Join(arguments) => join::run(shared, arguments).await,
-        Command::Leave(arguments) => leave::run(shared, arguments).await,
-        Command::Adopt(arguments) => adopt::run(shared, arguments).await,
-        Command::Unadopt(arguments) => adopt::unadopt(shared, arguments).await,
-        Command::Upgrade(arguments) => upgrade::run(shared, arguments).await,
-        Command::Level(arguments) => level::run(shared, arguments).await,
-        Command::Export(arguments) => export::run(shared, arguments).await,
-        Command::Import(arguments) => import::run(shared, arguments).await,
-        Command::Migrate(arguments) => migrate::run(shared, arguments).await,
-        Command::Seed(arguments) => release::seed::run(shared, arguments).await,
-        Command::Sign(arguments) => release::sign::run(shared, arguments).await,
-        Command::Get(arguments) => release::get::run(shared, arguments).await,
-        Command::Scrub(arguments) => release::scrub::run(shared, arguments).await,
-        Command::Drain(arguments) => drain::run(shared, arguments).await,
-        Command::Return(arguments) => drain::bring_back(shared, arguments).await,
-        Command::Unfollow(arguments) => follow::remove(shared, arguments).await,
-        Command::Recover(arguments) => recover::run(shared, &arguments).await,
-        Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
-        Command::Config(command) => config::run(shared, command).await,
-        Command::New(arguments) => new::run(shared, arguments).await,
-        Command::Install(_) => install::run(shared, Cli::command()).await,
+        Command::Guard(arguments) => return guard::run(globals, arguments).await,
+        Command::Run(arguments) => return run::run(globals, arguments).await,
+        Command::Deploy(arguments) => deploy::run(globals, arguments).await,
+        Command::Rollback(arguments) => rollout::rollback::run(globals, arguments).await,
+        Command::Plan(arguments) => deploy::run_plan(globals, arguments).await,
+        Command::Logs(arguments) => logs::run(globals, arguments).await,
+        Command::Env(command) => env::run(globals, command).await,
+        Command::Restart(arguments) => restart::run(globals, arguments).await,
+        Command::Rollout(arguments) => rollout::run(globals, arguments).await,
+        Command::Release(arguments) => release::run(globals, arguments).await,
+        Command::Group(arguments) => group::run(globals, arguments).await,
+        Command::Server(arguments) => server::run(globals, arguments).await,
+        Command::Key(arguments) => key::run(globals, arguments).await,
+        Command::Token(arguments) => token::run(globals, arguments).await,
+        Command::Follow(arguments) => follow::run(globals, arguments).await,
+        Command::Task(arguments) => task::run(globals, arguments).await,
+        Command::Job(arguments) => job::run(globals, arguments).await,
+        Command::Gate(arguments) => gate::run(globals, arguments).await,
+        Command::Permit(arguments) => permit::run(globals, arguments).await,
+        Command::Lb(arguments) => lb::run(globals, arguments).await,
+        Command::Events(arguments) => events::run(globals, arguments).await,
+        Command::Init(arguments) => init::run(globals, arguments).await,
+        Command::Join(arguments) => join::run(globals, arguments).await,
+        Command::Leave(arguments) => leave::run(globals, arguments).await,
+        Command::Adopt(arguments) => adopt::run(globals, arguments).await,
+        Command::Unadopt(arguments) => adopt::unadopt(globals, arguments).await,
+        Command::Upgrade(arguments) => upgrade::run(globals, arguments).await,
+        Command::Level(arguments) => level::run(globals, arguments).await,
+        Command::Export(arguments) => export::run(globals, arguments).await,
+        Command::Import(arguments) => import::run(globals, arguments).await,
+        Command::Migrate(arguments) => migrate::run(globals, arguments).await,
+        Command::Seed(arguments) => release::seed::run(globals, arguments).await,
+        Command::Sign(arguments) => release::sign::run(globals, arguments).await,
+        Command::Get(arguments) => release::get::run(globals, arguments).await,
+        Command::Scrub(arguments) => release::scrub::run(globals, arguments).await,
+        Command::Drain(arguments) => drain::run(globals, arguments).await,
+        Command::Return(arguments) => drain::run_return(globals, arguments).await,
+        Command::Unfollow(arguments) => follow::remove(globals, arguments).await,
+        Command::Recover(arguments) => recover::run(globals, &arguments).await,
+        Command::Daemon(arguments) => daemon::run(globals, *arguments).await,
+        Command::Config(command) => config::run(globals, command).await,
+        Command::New(arguments) => new::run(globals, arguments).await,
+        Command::Install(_) => install::run(globals, Cli::command()).await,
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
-        Command::Connect(arguments) => connect::run(shared, arguments),
+        Command::Connect(arguments) => connect::run(globals, arguments),
         Command::Receive => relayed::receive(),
-        Command::SetupStep => relayed::setup_step(shared).await,
+        Command::SetupStep => relayed::setup_step(globals).await,
         Command::BuildJob { id } => {
-            baton_deploy::job::work(shared.context(), id).await.map(|()| Exit::Done)
+            baton_deploy::job::work(globals.client_context(), id).await.map(|()| Exit::Done)
         }
-        Command::Releases => release::run(shared, release::Command::List).await,
-        Command::Status { check } => status::run(shared, check).await,
-        Command::Doctor => doctor::run(shared).await,
-        Command::Audit => audit::run(shared).await,
-        Command::Top(_) => top::run(shared).await,
-        Command::Web(_) => web::run(shared).await,
-        Command::Notify(_) => notify::run(shared).await,
+        Command::Releases => release::run(globals, release::ReleaseSubcommand::List).await,
+        Command::Status { check } => status::run(globals, check).await,
+        Command::Doctor => doctor::run(globals).await,
+        Command::Audit => audit::run(globals).await,
+        Command::Top(_) => top::run(globals).await,
+        Command::Web(_) => web::run(globals).await,
+        Command::Notify(_) => notify::run(globals).await,
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "baton", &mut std::io::stdout());
             Ok(Exit::Done)
@@ -347,12 +350,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
-        help::with_first_screen(Cli::command()).debug_assert();
+    fn clap_definition_is_valid() {
+        help::with_short_help(Cli::command()).debug_assert();
     }
 
     #[test]
-    fn each_command_that_is_not_hidden_stands_under_one_heading() {
+    fn each_visible_command_is_listed_under_one_heading() {
         let command = Cli::command();
         let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
         let mut shown: Vec<_> = shown.map(clap::Command::get_name).collect();

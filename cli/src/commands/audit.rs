@@ -2,12 +2,12 @@
 
 use baton_api::exit::{CommandResult, Exit};
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::terminal::output::show;
-use crate::views::audit_in_rows;
+use crate::views::audit_table;
 
-pub async fn run(shared: &Shared) -> CommandResult {
-    let entries = shared.client().audit().await?;
-    show(shared.output, &entries, |entries| audit_in_rows(entries));
+pub async fn run(globals: &GlobalOptions) -> CommandResult {
+    let entries = globals.client().audit().await?;
+    show(globals.output, &entries, |entries| audit_table(entries));
     Ok(Exit::Done)
 }

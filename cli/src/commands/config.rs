@@ -12,27 +12,27 @@ use baton_host::config::{self, Config, edit};
 use baton_spec::service;
 use serde_json::json;
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{done, print_line};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{print_done, print_line};
 
 /// Time for which a reload is awaited. systemd waits for 90 s.
-const RELOADS_WITHIN: Duration = Duration::from_secs(80);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
 
 /// Keys that count only when a server joins, or by which commands find its daemon.
-const FIXED: [&str; 5] = ["name", "witness", "data_dir", "run_dir", "api_socket"];
+const IMMUTABLE_KEYS: [&str; 5] = ["name", "witness", "data_dir", "run_dir", "api_socket"];
 
 /// Words of the error for a value of the wrong type.
-const WRONG_TYPE: &str = ", and must be ";
+const TYPE_ERROR_MARKER: &str = ", and must be ";
 
 /// Subcommands of `baton config`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ConfigSubcommand {
     /// Print an example file that explains every key.
     ///
     /// Example:  baton config example baton.toml
     Example {
         /// File to explain.
-        file: File,
+        file: ConfigFileKind,
     },
     /// Set a key in the node.toml of a server, and let its daemon read it.
     ///
@@ -61,7 +61,7 @@ pub enum Command {
 
 /// Configuration file.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub enum File {
+pub enum ConfigFileKind {
     /// Settings of one server, in /etc/baton.
     #[value(name = "node.toml", alias = "node")]
     Node,
@@ -70,29 +70,42 @@ pub enum File {
     Release,
 }
 
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: ConfigSubcommand) -> CommandResult {
     match command {
-        Command::Example { file: File::Node } => print_line(&Config::example()),
-        Command::Example { file: File::Release } => print_line(service::EXAMPLE.trim_end()),
-        Command::Set { key, value: Some(value) } => {
-            set(shared, &key, Some(&value), AtomicWriter::KEEP_PERMISSIONS).await?
+        ConfigSubcommand::Example { file: ConfigFileKind::Node } => print_line(&Config::example()),
+        ConfigSubcommand::Example { file: ConfigFileKind::Release } => {
+            print_line(service::EXAMPLE.trim_end())
         }
-        Command::Set { key, value: None } => {
-            set(shared, &key, Some(&secret(&key)?), AtomicWriter::durable(FileAccess::Private))
-                .await?
+        ConfigSubcommand::Set { key, value: Some(value) } => {
+            set(globals, &key, Some(&value), AtomicWriter::KEEP_PERMISSIONS).await?
         }
-        Command::Unset { key } => set(shared, &key, None, AtomicWriter::KEEP_PERMISSIONS).await?,
-        Command::Reload => {
-            reload(shared).await?;
-            done(shared.output, json!({"reloaded": true}), "the daemon has read its configuration");
+        ConfigSubcommand::Set { key, value: None } => {
+            set(
+                globals,
+                &key,
+                Some(&read_secret_value(&key)?),
+                AtomicWriter::durable(FileAccess::Private),
+            )
+            .await?
+        }
+        ConfigSubcommand::Unset { key } => {
+            set(globals, &key, None, AtomicWriter::KEEP_PERMISSIONS).await?
+        }
+        ConfigSubcommand::Reload => {
+            reload(globals).await?;
+            print_done(
+                globals.output,
+                json!({"reloaded": true}),
+                "the daemon has read its configuration",
+            );
         }
     }
     Ok(Exit::Done)
 }
 
-fn secret(key: &str) -> Result<String, CommandError> {
+fn read_secret_value(key: &str) -> Result<String, CommandError> {
     let text = match io::stdin().is_terminal() {
-        true => crate::terminal::prompt::ask_secret(&format!("Value of {key}: "))?,
+        true => crate::terminal::prompt::prompt_secret(&format!("Value of {key}: "))?,
         false => file::read_secret(io::stdin()).map_err(CommandError::refused)?,
     };
     match text.trim() {
@@ -105,42 +118,46 @@ fn secret(key: &str) -> Result<String, CommandError> {
 
 /// Sets or removes a key of this server's `node.toml`.
 async fn set(
-    shared: &Shared,
+    globals: &GlobalOptions,
     key: &str,
     value: Option<&str>,
-    way: AtomicWriter,
+    writer: AtomicWriter,
 ) -> Result<(), CommandError> {
-    if shared.socket_path().parent() != Some(Path::new(DATA_DIR)) {
+    if globals.socket_path().parent() != Some(Path::new(DATA_DIR)) {
         return Err(CommandError::refused(
             "this daemon may have another config file. Edit it, and run: baton config reload",
         ));
     }
-    let server = shared.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
+    let server = globals.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
     let failed = |error| CommandError::error(format!("{DEFAULT_CONFIG}: {error}"));
     let path = file::follow_links(Path::new(DEFAULT_CONFIG)).map_err(failed)?;
     let lock = std::fs::File::open(path.parent().unwrap_or(&path)).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let old = if path.exists() { config::read(&path).map_err(failed)? } else { String::new() };
-    let new = edited(&old, key, value)
-        .map_err(|why| CommandError::refused(format!("{why}\nNothing was changed")))?;
-    way.write(&path, &baton_files::text_file::encode(&new)).map_err(failed)?;
+    let new = apply_edit(&old, key, value)
+        .map_err(|reason| CommandError::refused(format!("{reason}\nNothing was changed")))?;
+    writer.write(&path, &baton_files::text_file::encode(&new)).map_err(failed)?;
     // Only the daemon knows, for example, that a port is taken. Its next start would fail with that file.
-    if let Err(refusal) = reload(shared).await {
+    if let Err(reload_error) = reload(globals).await {
         file::replace(&path, &old).map_err(failed)?;
-        return Err(refusal);
+        return Err(reload_error);
     }
-    let words = match value {
+    let message = match value {
         Some(_) => format!("{key} is set on {server}"),
         None if new == old => format!("{key} was not set on {server}"),
         None => format!("{key} is removed on {server}"),
     };
-    done(shared.output, json!({"server": server, "key": key, "changed": new != old}), &words);
+    print_done(
+        globals.output,
+        json!({"server": server, "key": key, "changed": new != old}),
+        &message,
+    );
     Ok(())
 }
 
 /// Returns the new text of the file, if a daemon accepts it.
-fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
-    if FIXED.contains(&key) {
+fn apply_edit(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+    if IMMUTABLE_KEYS.contains(&key) {
         return Err(format!(
             "{key} cannot be changed while a server is in its mesh and its daemon runs"
         ));
@@ -153,9 +170,12 @@ fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
                 .unwrap_or_else(|| old.to_owned()),
         ],
     };
-    let read = texts.into_iter().map(|text| Config::from_text(&text).map(|config| (text, config)));
+    let candidates =
+        texts.into_iter().map(|text| Config::from_text(&text).map(|config| (text, config)));
     // The error for the type that the key takes says most.
-    let best = read.min_by_key(|it| it.as_ref().err().map(|why| why.contains(WRONG_TYPE)));
+    let best = candidates.min_by_key(|result| {
+        result.as_ref().err().map(|reason| reason.contains(TYPE_ERROR_MARKER))
+    });
     let (text, new) = best.ok_or("no value")??;
     if let Ok(old) = Config::from_text(old) {
         // A slip in the name of a group would create that group.
@@ -170,15 +190,15 @@ fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
 }
 
 /// Reloads the daemon, and waits until it answers again.
-async fn reload(shared: &Shared) -> Result<(), CommandError> {
-    let (client, socket) = (shared.client(), shared.context().socket);
+async fn reload(globals: &GlobalOptions) -> Result<(), CommandError> {
+    let (client, socket) = (globals.client(), globals.client_context().socket);
     // Each daemon makes its socket anew.
-    let made = || socket.metadata().and_then(|it| it.modified()).ok();
+    let socket_mtime = || socket.metadata().and_then(|it| it.modified()).ok();
     client.nodes().await?;
-    let (before, until) = (made(), Instant::now() + RELOADS_WITHIN);
+    let (before, deadline) = (socket_mtime(), Instant::now() + RELOAD_TIMEOUT);
     client.reload().await?;
-    while made() == before || client.nodes().await.is_err() {
-        if Instant::now() >= until {
+    while socket_mtime() == before || client.nodes().await.is_err() {
+        if Instant::now() >= deadline {
             return Err(CommandError::error(
                 "the daemon has not started again yet. It first ends the commands and releases under way: journalctl -u baton",
             ));
@@ -193,23 +213,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typed_value_gets_the_type_of_its_key_and_comments_stay() {
+    fn set_converts_the_value_to_the_key_type_and_keeps_comments() {
         let old = "# mine\nzone = 'a' # rack\n[groups.web]\nvars = { port = '80' }\n";
-        let set = |key, value| edited(old, key, Some(value));
+        let set = |key, value| apply_edit(old, key, Some(value));
         assert_eq!(set("zone", "7").unwrap(), old.replace("'a'", "\"7\""));
         assert!(set("groups.web.group_env", "true").unwrap().ends_with("}\ngroup_env = true\n"));
         assert!(set("groups.web.vars.color", "a\"b").unwrap().contains("color = 'a\"b'"));
         assert!(set("bootstrap", "a:1, b:2").unwrap().contains("bootstrap = [\"a:1\", \"b:2\"]"));
-        assert_eq!(edited(old, "zone", None).unwrap(), old.replace("zone = 'a' # rack\n", ""));
+        assert_eq!(apply_edit(old, "zone", None).unwrap(), old.replace("zone = 'a' # rack\n", ""));
         assert!(!set("metrics_listen", "7405").unwrap_err().contains("quotes"));
-        for (key, why) in [
+        for (key, reason) in [
             ("zoen", "zoen"),
             ("zone.a", "no key"),
             ("api_socket", "cannot be changed"),
             ("balancer.nginx", "groups of the balancer"),
             ("groups.wbe.group_env", "name of the group"),
         ] {
-            assert!(set(key, "true").unwrap_err().contains(why), "{key}");
+            assert!(set(key, "true").unwrap_err().contains(reason), "{key}");
         }
     }
 }

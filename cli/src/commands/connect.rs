@@ -5,10 +5,10 @@ use baton_base::id::MeshName;
 use serde_json::json;
 
 use crate::laptop::projects::{self, Project};
-use crate::options::shared::Shared;
-use crate::ssh::setup::known::MeshOfServer;
-use crate::ssh::{Remote, destination};
-use crate::terminal::output::{done, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::ssh::setup::saved_mesh::MeshIdentity;
+use crate::ssh::{SshSession, parse_destination};
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///
@@ -19,15 +19,15 @@ use crate::terminal::output::{done, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Server of the mesh; separate several by commas.
-    #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = |text: &str| destination(text.trim()))]
+    #[arg(value_name = "[USER@]HOST", value_delimiter = ',', value_parser = |text: &str| parse_destination(text.trim()))]
     servers: Vec<String>,
     /// Forget the servers of this directory.
     #[arg(long, conflicts_with = "servers")]
     forget: bool,
 }
 
-pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> CommandResult {
-    let mesh = shared.mesh.as_ref();
+pub fn run(globals: &GlobalOptions, Arguments { servers, forget }: Arguments) -> CommandResult {
+    let mesh = globals.mesh.as_ref();
     let (directory, project) = match servers.is_empty() {
         true => projects::find(mesh)?.ok_or_else(|| {
             CommandError::refused(
@@ -42,53 +42,54 @@ pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Command
             let mut new = known.unwrap_or_default();
             new.entries = servers
                 .iter()
-                .map(|it| new.known_login(it).unwrap_or_else(|| it.as_str().into()))
+                .map(|server| new.known_login(server).unwrap_or_else(|| server.as_str().into()))
                 .collect();
-            let name = check(&new)?;
+            let name = check_same_mesh(&new)?;
             if let Some(other) = mesh.filter(|it| **it != name) {
                 return Err(CommandError::refused(format!(
                     "these servers are in the mesh {name}, and not in {other}"
                 )));
             }
             new.name = Some(name);
-            let directory = projects::present_directory()?;
-            let project = projects::change((&directory, mesh), |project| *project = new)?;
+            let directory = projects::current_directory()?;
+            let project = projects::update((&directory, mesh), |project| *project = new)?;
             (directory, project)
         }
     };
     if forget {
-        projects::change((&directory, mesh), |project| project.entries.clear())?;
-        done(
-            shared.output,
+        projects::update((&directory, mesh), |project| project.entries.clear())?;
+        print_done(
+            globals.output,
             json!({"directory": directory, "servers": []}),
             &format!("the servers of {} are forgotten", directory.display()),
         );
     } else {
         let others = projects::meshes()?.into_iter().filter(|it| Some(it) != project.name.as_ref());
-        let further =
-            String::from_iter(others.map(|it| format!("\nfor the mesh {it}: baton --mesh {it} …")));
-        done(
-            shared.output,
+        let other_meshes_hint = String::from_iter(
+            others.map(|name| format!("\nfor the mesh {name}: baton --mesh {name} …")),
+        );
+        print_done(
+            globals.output,
             json!({"directory": directory, "servers": project.hosts()}),
-            &(project.describe(&directory) + &further),
+            &(project.describe(&directory) + &other_meshes_hint),
         );
     }
     Ok(Exit::Done)
 }
 
 /// Checks that the servers which answer are in one mesh, and returns its name. Otherwise a command would go to another mesh whenever the first is down.
-fn check(project: &Project) -> Result<MeshName, CommandError> {
-    let (mut first, mut silent) = (None, Vec::new());
+fn check_same_mesh(project: &Project) -> Result<MeshName, CommandError> {
+    let (mut first, mut unreachable) = (None, Vec::new());
     for login in &project.entries {
-        let (server, host) = match Remote::open(login.clone()) {
+        let (server, host) = match SshSession::open(login.clone()) {
             Ok(server) => (server, &login.host),
             Err(failed) if failed.exit == Exit::Error => {
-                silent.push(failed.message);
+                unreachable.push(failed.message);
                 continue;
             }
             Err(failed) => return Err(failed),
         };
-        let mesh = MeshOfServer::of(&server)?.ok_or_else(|| {
+        let mesh = MeshIdentity::read(&server)?.ok_or_else(|| {
             CommandError::refused(format!(
                 "{host} is in no mesh yet. To found one: baton init NAME --with {}",
                 project.hosts().join(",")
@@ -101,10 +102,10 @@ fn check(project: &Project) -> Result<MeshName, CommandError> {
             )));
         }
     }
-    let (_, mesh) = first.ok_or_else(|| CommandError::error(silent.join("\n")))?;
-    silent.iter().for_each(|it| {
-        tell_line(&format!(
-            "warning: {it}. It stays in the list, and nobody has checked that it is in {}",
+    let (_, mesh) = first.ok_or_else(|| CommandError::error(unreachable.join("\n")))?;
+    unreachable.iter().for_each(|message| {
+        eprint_line(&format!(
+            "warning: {message}. It stays in the list, and nobody has checked that it is in {}",
             mesh.name
         ))
     });

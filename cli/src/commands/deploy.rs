@@ -13,10 +13,10 @@ use baton_source::definition::{current_project_has_build, service_of};
 use baton_source::git::Repository;
 use baton_source::image::ImageOptions;
 
-use crate::laptop::deployment::{self, Deployment};
+use crate::laptop::deployment::{self, RelayedDeployment};
 use crate::laptop::relay;
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::terminal::output::show;
@@ -91,61 +91,65 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn what(&self) -> &str {
+    fn source(&self) -> &str {
         self.what.as_deref().unwrap_or(".")
     }
 
     fn input(&self) -> Result<Input, CommandError> {
         // A laptop has looked at its own files.
         if relay::is_relayed() {
-            return Ok(relay::upload()
-                .map_or_else(|| Input::Release(self.what().to_owned()), Input::Upload));
+            return Ok(relay::upload_id()
+                .map_or_else(|| Input::Release(self.source().to_owned()), Input::Upload));
         }
         let (asset, image): (AssetOptions, ImageOptions) =
             (self.asset.clone().into(), self.image.clone().into());
         let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
         let builds = (is_project && current_project_has_build()?) || self.build || self.clean_build;
-        Input::parse(self.what(), asset, image, builds)
+        Input::parse(self.source(), asset, image, builds)
     }
 
     /// Returns the service by which the group is found. Files from elsewhere do not belong to the present project.
-    fn service_of(&self, input: &Input) -> Option<ServiceName> {
+    fn service_for(&self, input: &Input) -> Option<ServiceName> {
         self.service.clone().or_else(|| match input {
             Input::Files(_) => service_of(input.directory()?),
             Input::Release(_) | Input::Upload(_) => relay::project_service(),
         })
     }
 
-    fn for_server<'a>(&'a self, input: &'a Input, is_real: bool) -> Deployment<'a> {
-        Deployment {
+    fn relayed_deployment<'a>(&'a self, input: &'a Input, is_real: bool) -> RelayedDeployment<'a> {
+        RelayedDeployment {
             input,
             group: self.group.clone(),
-            service: self.service_of(input),
+            service: self.service_for(input),
             version: self.version.as_ref(),
             is_real,
         }
     }
 
-    async fn request(&self, shared: &Shared, input: &Input) -> Result<DeployOptions, CommandError> {
+    async fn request(
+        &self,
+        globals: &GlobalOptions,
+        input: &Input,
+    ) -> Result<DeployOptions, CommandError> {
         let Self { ignore_freeze, allow_downtime, no_error_guard, .. } = *self;
-        shared.refuse_from_outside(&[
+        globals.reject_with_remote(&[
             ("--ignore-freeze", ignore_freeze),
             ("--allow-downtime", allow_downtime),
         ])?;
-        let context = shared.context();
+        let context = globals.client_context();
         baton_deploy::await_group(&context, self.group.group.as_ref()).await;
         let group = self
             .group
             .clone()
-            .resolve_for(&context.client, self.service_of(input).as_ref())
+            .resolve_for(&context.client, self.service_for(input).as_ref())
             .await?;
-        if let Some(directory) = input.directory().filter(|_| shared.outside.is_none())
+        if let Some(directory) = input.directory().filter(|_| globals.outside.is_none())
             && let Ok(past) = context.client.past_rollouts(&group).await
         {
             crate::views::lost_commit::warn(directory, &past);
         }
         Ok(DeployOptions {
-            what: Repository::without_credentials(self.what()),
+            what: Repository::without_credentials(self.source()),
             group,
             service: self.service.clone(),
             version: self.version.clone(),
@@ -164,30 +168,30 @@ impl Arguments {
 }
 
 /// `baton deploy`.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
-    if let Some(laptop) = &shared.laptop {
-        return deployment::run(shared, laptop, arguments.for_server(&input, true)).await;
+    if let Some(laptop) = &globals.laptop {
+        return deployment::run(globals, laptop, arguments.relayed_deployment(&input, true)).await;
     }
     before_hangup(job::detach)?;
-    let (request, context) = (arguments.request(shared, &input).await?, shared.context());
+    let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
     let started = baton_deploy::deploy(&context, &input, &request).await?;
-    follow(&context, shared.output, &request.group, started, arguments.no_wait, arguments.timeout)
+    follow(&context, globals.output, &request.group, started, arguments.no_wait, arguments.timeout)
         .await
 }
 
 /// `baton plan`.
-pub async fn preview(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run_plan(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let input = arguments.input()?;
-    if let Some(laptop) = &shared.laptop {
-        return deployment::run(shared, laptop, arguments.for_server(&input, false)).await;
+    if let Some(laptop) = &globals.laptop {
+        return deployment::run(globals, laptop, arguments.relayed_deployment(&input, false)).await;
     }
-    let (request, context) = (arguments.request(shared, &input).await?, shared.context());
+    let (request, context) = (arguments.request(globals, &input).await?, globals.client_context());
     let mut plan = plan::preview(&context, &input, &request).await?;
     plan.frozen.take_if(|_| arguments.ignore_freeze);
-    show(shared.output, &plan, plan::describe);
+    show(globals.output, &plan, plan::describe);
     for warning in changes::hidden_change_warnings(&context.data_dir, Some(&request.group)) {
-        shared.tell(|| warning);
+        globals.print_progress(|| warning);
     }
     match (&plan.blocked, &plan.frozen) {
         (Some(_), _) => Ok(Exit::Refused),

@@ -5,59 +5,63 @@ use baton_api::problems::ProblemKind;
 use baton_api::view::SiteView;
 use baton_node::monitor::rules::{self, DoctorReport, RenderedProblem};
 
-use crate::cli::advice::for_reader;
-use crate::laptop::relay::{self, Relay};
-use crate::laptop::{Laptop, outside};
-use crate::options::shared::Shared;
+use crate::cli::advice::adapt_to_user;
+use crate::laptop::relay::{self, RelayedCommand};
+use crate::laptop::{Laptop, site_check};
+use crate::options::global::GlobalOptions;
 use crate::ssh::Input;
 use crate::terminal::output::show;
 
 /// Checks this server, and with the help of the others the whole mesh.
-pub async fn run(shared: &Shared) -> CommandResult {
-    let report = match &shared.laptop {
-        Some(laptop) => examine_from(laptop).await?,
-        None => rules::diagnose(&shared.context(), relay::reader()).await?,
+pub async fn run(globals: &GlobalOptions) -> CommandResult {
+    let report = match &globals.laptop {
+        Some(laptop) => examine_from_laptop(laptop).await?,
+        None => rules::diagnose(&globals.client_context(), relay::shell_context()).await?,
     };
-    show(shared.output, &report, in_words);
+    show(globals.output, &report, format_report);
     Ok(if report.well { Exit::Done } else { Exit::Paused })
 }
 
 /// Lets a server examine the mesh, and asks for each site from here.
-async fn examine_from(laptop: &Laptop) -> Result<DoctorReport, CommandError> {
-    let server = laptop.enter()?;
-    let ended = server
-        .run(&format!("exec {}", Relay::new(["doctor", "--output=json"]).line()), Input::Nothing)?;
-    let mut report: DoctorReport =
-        serde_json::from_slice(ended.stdout.as_bytes()).map_err(|_| ended.failure(&server.host))?;
+async fn examine_from_laptop(laptop: &Laptop) -> Result<DoctorReport, CommandError> {
+    let server = laptop.connect()?;
+    let output = server.run(
+        &format!("exec {}", RelayedCommand::new(["doctor", "--output=json"]).shell_command()),
+        Input::Empty,
+    )?;
+    let mut report: DoctorReport = serde_json::from_slice(output.stdout.as_bytes())
+        .map_err(|_| output.to_error(&server.host))?;
     let pages = Vec::from_iter(
         report
             .sites
             .iter()
-            .filter_map(|(group, views)| Some((group.clone(), outside::address_of(views)?))),
+            .filter_map(|(group, views)| Some((group.clone(), site_check::public_url(views)?))),
     );
     for outcome in futures::future::join_all(Vec::from_iter(
-        pages.iter().map(|(group, page)| outside::ask(group, page)),
+        pages.iter().map(|(group, page)| site_check::check(group, page)),
     ))
     .await
     {
         match outcome {
-            outside::Outcome::Answered => {}
-            outside::Outcome::Broken(finding) => report.add(vec![finding], relay::reader()),
-            outside::Outcome::Unknown(remark) => report.advice.push(remark),
+            site_check::SiteCheckResult::Reachable => {}
+            site_check::SiteCheckResult::Broken(problem) => {
+                report.add(vec![problem], relay::shell_context())
+            }
+            site_check::SiteCheckResult::Unknown(warning) => report.advice.push(warning),
         }
     }
     Ok(report)
 }
 
-fn in_words(report: &DoctorReport) -> String {
+fn format_report(report: &DoctorReport) -> String {
     let verdict = report.well.then(|| match report.advice.is_empty() {
         true => "all is well".to_owned(),
         false => "all is well, as far as baton can see".to_owned(),
     });
     let advice = report.advice.iter().map(|it| format!("good to know: {it}"));
     let sites = report.sites.iter().flat_map(|(group, views)| {
-        let has_problem = report.findings.iter().any(|finding| {
-            finding.check == ProblemKind::Site.check() && finding.subject.as_ref() == Some(group)
+        let has_problem = report.findings.iter().any(|problem| {
+            problem.check == ProblemKind::Site.check() && problem.subject.as_ref() == Some(group)
         });
         SiteView::describe_all(views.iter().filter(|view| !has_problem || !view.missing.is_empty()))
     });
@@ -65,7 +69,7 @@ fn in_words(report: &DoctorReport) -> String {
         .chain(report.findings.iter().map(RenderedProblem::to_text))
         .chain(verdict)
         .chain(advice)
-        .map(|text| for_reader(&text))
+        .map(|text| adapt_to_user(&text))
         .collect::<Vec<_>>()
         .join("\n")
 }
@@ -78,7 +82,7 @@ mod tests {
     use crate::cli::Cli;
 
     #[test]
-    fn each_kind_of_fix_is_a_command_that_baton_takes() {
+    fn every_suggested_fix_parses_as_a_baton_command() {
         let examples = [
             ("{group}", "web"),
             ("{server}", "web1"),

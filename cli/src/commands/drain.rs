@@ -9,11 +9,11 @@ use baton_base::id::NodeName;
 use baton_rollout::cluster::maintenance::WorkState;
 use serde_json::json;
 
-use crate::maintenance::wait::{End, Goal, wait};
-use crate::maintenance::{Work, check_services, report, request};
-use crate::options::shared::Shared;
+use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
+use crate::maintenance::{MaintenanceWork, check_services, report, request};
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::done;
+use crate::terminal::output::print_done;
 use crate::terminal::signals::Signals;
 
 /// Take a server out of service by hand, once the caps allow it.
@@ -54,63 +54,64 @@ pub struct ReturnArguments {
 }
 
 /// Takes a server out of service.
-pub async fn run(shared: &Shared, arguments: DrainArguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: DrainArguments) -> CommandResult {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
     let requested =
-        request(&shared.client(), Some(node.clone()), Work::Described(reason.clone())).await;
+        request(&globals.client(), Some(node.clone()), MaintenanceWork::Described(reason.clone()))
+            .await;
     let (id, is_repeated) = match requested {
         Err(failed) if failed.exit == Exit::Conflict => {
             // Another person's work is no reason to begin one's own: that person may return the server at any time.
-            let same = shared.client().status().await?.maintenance.into_iter().find(|open| {
+            let earlier = globals.client().status().await?.maintenance.into_iter().find(|open| {
                 (open.node.as_str(), &open.work, &open.person)
                     == (node.as_str(), &reason, &user_name())
                     && !matches!(open.state, MaintenanceState::Failed | MaintenanceState::Returning)
             });
-            (same.ok_or(failed)?.id, true)
+            (earlier.ok_or(failed)?.id, true)
         }
         requested => (requested?, false),
     };
-    match wait(shared, &mut signals, id, Goal::Out, timeout).await? {
-        End::Reached => {
-            let words =
+    match wait(globals, &mut signals, id, MaintenanceGoal::OutOfService, timeout).await? {
+        WaitOutcome::Reached => {
+            let summary =
                 format!("{node} is out of service; when the work is over: baton return {node}");
-            done(shared.output, json!({"node": node, "in_service": false}), &words);
+            print_done(globals.output, json!({"node": node, "in_service": false}), &summary);
             Ok(Exit::Done)
         }
-        End::Returned => {
+        WaitOutcome::Returned => {
             Err(CommandError::error(format!("somebody has returned {node} meanwhile")))
         }
-        End::Interrupted(_) if is_repeated => {
+        WaitOutcome::Interrupted(_) if is_repeated => {
             let message = format!(
                 "{node} is not drained yet, and the earlier request stands. To withdraw it: baton return {node}"
             );
             Err(CommandError { message, exit: Exit::TimedOut })
         }
-        End::Interrupted(obstacle) => {
-            report(&shared.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
-            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
-            let message = format!("{node} stays in service; the request is withdrawn{obstacle}");
+        WaitOutcome::Interrupted(blocker) => {
+            report(&globals.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
+            let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{node} stays in service; the request is withdrawn{blocker}");
             Err(CommandError { message, exit: Exit::TimedOut })
         }
     }
 }
 
 /// Brings a server back into service.
-pub async fn bring_back(shared: &Shared, arguments: ReturnArguments) -> CommandResult {
+pub async fn run_return(globals: &GlobalOptions, arguments: ReturnArguments) -> CommandResult {
     let ReturnArguments { node, timeout } = arguments;
     let mut signals = Signals::catch()?;
-    let id = report(&shared.client(), Some(node.clone()), None, WorkState::Returned).await?;
-    match wait(shared, &mut signals, id, Goal::Over, timeout).await? {
-        End::Reached | End::Returned => {
-            check_services(&shared.client(), node.as_str()).await?;
-            let words = format!("{node} is back in service");
-            done(shared.output, json!({"node": node, "in_service": true}), &words);
+    let id = report(&globals.client(), Some(node.clone()), None, WorkState::Returned).await?;
+    match wait(globals, &mut signals, id, MaintenanceGoal::Finished, timeout).await? {
+        WaitOutcome::Reached | WaitOutcome::Returned => {
+            check_services(&globals.client(), node.as_str()).await?;
+            let summary = format!("{node} is back in service");
+            print_done(globals.output, json!({"node": node, "in_service": true}), &summary);
             Ok(Exit::Done)
         }
-        End::Interrupted(obstacle) => {
-            let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();
-            let message = format!("{node} is still returning{obstacle}; see baton status");
+        WaitOutcome::Interrupted(blocker) => {
+            let blocker = blocker.map(|it| format!(" ({it})")).unwrap_or_default();
+            let message = format!("{node} is still returning{blocker}; see baton status");
             Err(CommandError { message, exit: Exit::TimedOut })
         }
     }

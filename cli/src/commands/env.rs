@@ -21,15 +21,15 @@ use baton_rollout::cluster::settings::revision::check_name;
 use baton_service::env_files::dotenv::ParsedVariables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
-use crate::laptop::relay::{self, Feed, Relay};
+use crate::laptop::relay::{self, RelayInput, RelayedCommand};
 use crate::laptop::{Laptop, transfer};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
 use crate::options::node_config::load_config;
-use crate::options::shared::Shared;
-use crate::options::value::first_line_of_input;
-use crate::provision::settings::{Activation, view_of};
-use crate::terminal::output::{show, table, tell_line, yes};
-use crate::terminal::prompt::ask_secret;
+use crate::options::value::read_stdin_line;
+use crate::provision::settings::{SettingsRolloutOptions, fetch_group};
+use crate::terminal::output::{eprint_line, show, table, yes_or_no};
+use crate::terminal::prompt::prompt_secret;
 
 /// Largest file to import, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -39,7 +39,7 @@ const WARNINGS_MAX: usize = 20;
 
 /// Subcommands of `baton env`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum EnvSubcommand {
     /// Set a variable on all servers of a group, and restart them in turn.
     ///
     /// Asks for the value, or reads it from standard input, byte for byte. If the service fails with it, the old value returns.
@@ -53,7 +53,7 @@ pub enum Command {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
         #[command(flatten)]
-        options: NewValues,
+        options: SetOptions,
     },
     /// Remove variables, and restart the servers in turn.
     Unset {
@@ -63,7 +63,7 @@ pub enum Command {
         #[command(flatten)]
         group: GroupOption,
         #[command(flatten)]
-        activation: Activation,
+        activation: SettingsRolloutOptions,
     },
     /// Set all variables of a file with lines NAME=value, in one rollout. Other variables stay.
     ///
@@ -78,7 +78,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE", conflicts_with = "file")]
         archive: Option<PathBuf>,
         #[command(flatten)]
-        options: NewValues,
+        options: SetOptions,
     },
     /// Bring back the values from before the last change of variables or vars, and restart the servers in turn.
     ///
@@ -89,7 +89,7 @@ pub enum Command {
         #[command(flatten)]
         group: GroupOption,
         #[command(flatten)]
-        activation: Activation,
+        activation: SettingsRolloutOptions,
     },
     /// List the names of the variables. No command shows their values.
     List {
@@ -100,20 +100,20 @@ pub enum Command {
 
 /// Options of the commands that set values.
 #[derive(Debug, clap::Args)]
-pub struct NewValues {
+pub struct SetOptions {
     #[command(flatten)]
     group: GroupOption,
     /// Give these variables to builds, too. With `--build=only`, the service does not get them, and `--build=false` takes them from builds.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_reach)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_scope)]
     build: Option<VariableScope>,
     /// Only name the values that differ. A server that cannot read the current ones names all.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    activation: Activation,
+    activation: SettingsRolloutOptions,
 }
 
-fn parse_reach(text: &str) -> Result<VariableScope, String> {
+fn parse_scope(text: &str) -> Result<VariableScope, String> {
     if text.trim().eq_ignore_ascii_case("only") {
         return Ok(VariableScope::Builds);
     }
@@ -123,7 +123,7 @@ fn parse_reach(text: &str) -> Result<VariableScope, String> {
     }
 }
 
-impl Command {
+impl EnvSubcommand {
     /// Refuses arguments that may be a value. A laptop does this before `sudo` on a server writes them into its log.
     pub fn check_arguments(&self) -> Result<(), CommandError> {
         match self {
@@ -139,23 +139,25 @@ impl Command {
     }
 }
 
-impl NewValues {
+impl SetOptions {
     async fn set(
         &self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         group: &GroupName,
         values: BTreeMap<String, String>,
     ) -> CommandResult {
         let request = self.request(values, self.build)?;
-        let exit = self.activation.change(shared, group, request.clone()).await?;
-        let known = shared.client().variables(&group).await.unwrap_or_default();
-        let built = known.iter().filter(|it| it.build && request.variables.contains_key(&it.name));
+        let exit = self.activation.change(globals, group, request.clone()).await?;
+        let known = globals.client().variables(&group).await.unwrap_or_default();
+        let built = known
+            .iter()
+            .filter(|variable| variable.build && request.variables.contains_key(&variable.name));
         let built = Vec::from_iter(built.map(|it| it.name.as_str())).join(", ");
         if !built.is_empty()
             && !self.dry_run
-            && view_of(shared, group).await.is_ok_and(|it| it.version.is_some())
+            && fetch_group(globals, group).await.is_ok_and(|it| it.version.is_some())
         {
-            shared.tell(|| format!("the release in service keeps what its build has made of {built}. To build it anew: baton deploy -g {group}"));
+            globals.print_progress(|| format!("the release in service keeps what its build has made of {built}. To build it anew: baton deploy -g {group}"));
         }
         Ok(exit)
     }
@@ -163,15 +165,15 @@ impl NewValues {
     fn request(
         &self,
         values: BTreeMap<String, String>,
-        reach: Option<VariableScope>,
+        scope: Option<VariableScope>,
     ) -> Result<SettingsRequest, CommandError> {
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
         // The daemon checks this, too, but would not even read a request of megabytes.
         check_size(&BTreeMap::new(), &variables)
-            .map_err(|why| CommandError::refused(format!("{why}. Nothing was changed")))?;
+            .map_err(|reason| CommandError::refused(format!("{reason}. Nothing was changed")))?;
         let (build, build_only) =
-            (reach.map(|it| it != VariableScope::Service), reach == Some(VariableScope::Builds));
+            (scope.map(|it| it != VariableScope::Service), scope == Some(VariableScope::Builds));
         Ok(SettingsRequest {
             variables,
             build,
@@ -184,52 +186,52 @@ impl NewValues {
     /// Sets the variables of an archive, each for those who got it in the old mesh. Only the last step starts a rollout.
     async fn restore(
         &self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         group: &GroupName,
         mut parts: BTreeMap<VariableScope, BTreeMap<String, String>>,
     ) -> CommandResult {
-        let (last_reach, last) = parts
+        let (last_scope, last) = parts
             .pop_last()
             .ok_or_else(|| CommandError::refused("there is no variable to import"))?;
-        for (reach, values) in parts {
+        for (scope, values) in parts {
             self.activation
                 .deferred()
-                .change(shared, group, self.request(values, self.build.or(Some(reach)))?)
+                .change(globals, group, self.request(values, self.build.or(Some(scope)))?)
                 .await?;
         }
         self.activation
-            .change(shared, group, self.request(last, self.build.or(Some(last_reach)))?)
+            .change(globals, group, self.request(last, self.build.or(Some(last_scope)))?)
             .await
     }
 }
 
 /// Changes or lists variables.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
-    let client = shared.client();
+pub async fn run(globals: &GlobalOptions, command: EnvSubcommand) -> CommandResult {
+    let client = globals.client();
     match command {
-        Command::Set { names, options } => {
-            let group = options.group.clone().resolve_own(&client).await?;
-            options.set(shared, &group, ask_for(names)?).await
+        EnvSubcommand::Set { names, options } => {
+            let group = options.group.clone().resolve_strict(&client).await?;
+            options.set(globals, &group, read_values(names)?).await
         }
-        Command::Unset { names, group, activation } => {
-            let group = group.resolve_own(&client).await?;
+        EnvSubcommand::Unset { names, group, activation } => {
+            let group = group.resolve_strict(&client).await?;
             let known = client.variables(&group).await?;
             for name in names.iter().filter(|name| !known.iter().any(|it| it.name == **name)) {
-                tell_line(&format!("warning: {group} has no variable {name}"));
+                eprint_line(&format!("warning: {group} has no variable {name}"));
             }
             let variables = names.into_iter().map(|name| (name, None)).collect_map();
             activation
-                .change(shared, &group, SettingsRequest { variables, ..Default::default() })
+                .change(globals, &group, SettingsRequest { variables, ..Default::default() })
                 .await
         }
-        Command::Undo { group, activation } => {
+        EnvSubcommand::Undo { group, activation } => {
             let request = SettingsRequest { undo: true, ..Default::default() };
-            activation.change(shared, &group.resolve_own(&client).await?, request).await
+            activation.change(globals, &group.resolve_strict(&client).await?, request).await
         }
-        Command::Import { file, env_file, archive, options } => {
-            if let Some(laptop) = &shared.laptop {
+        EnvSubcommand::Import { file, env_file, archive, options } => {
+            if let Some(laptop) = &globals.laptop {
                 return import_from_laptop(
-                    shared,
+                    globals,
                     laptop,
                     file.as_deref(),
                     archive.as_deref(),
@@ -237,23 +239,26 @@ pub async fn run(shared: &Shared, command: Command) -> CommandResult {
                 )
                 .await;
             }
-            let group = options.group.clone().resolve_own(&client).await?;
+            let group = options.group.clone().resolve_strict(&client).await?;
             if let Some(archive) = archive {
-                let parts = from_archive(
-                    shared,
-                    transfer::uploaded()?.as_ref().map_or(&archive, |it| &it.path),
+                let parts = read_archive(
+                    globals,
+                    transfer::uploaded_source()?.as_ref().map_or(&archive, |it| &it.path),
                     &group,
                 )?;
-                return options.restore(shared, &group, parts).await;
+                return options.restore(globals, &group, parts).await;
             }
             let ParsedVariables { values, warnings } = if env_file {
-                from_env_file(shared, &group)?
+                read_env_file(globals, &group)?
             } else {
-                from_dotenv(file.as_deref())?
+                read_dotenv(file.as_deref())?
             };
-            warnings.iter().take(WARNINGS_MAX).for_each(|it| tell_line(&format!("warning: {it}")));
+            warnings
+                .iter()
+                .take(WARNINGS_MAX)
+                .for_each(|it| eprint_line(&format!("warning: {it}")));
             if warnings.len() > WARNINGS_MAX {
-                tell_line(&format!(
+                eprint_line(&format!(
                     "warning: {} more lines have a warning",
                     warnings.len() - WARNINGS_MAX
                 ));
@@ -261,18 +266,20 @@ pub async fn run(shared: &Shared, command: Command) -> CommandResult {
             if values.is_empty() {
                 return Err(CommandError::refused("there is no variable to import"));
             }
-            let exit = options.set(shared, &group, values).await?;
+            let exit = options.set(globals, &group, values).await?;
             if env_file && !options.dry_run && exit == Exit::Done {
-                shared.tell(|| "next, on each server: remove env_file from node.toml, as it overrides these values, then: systemctl reload baton".to_owned());
+                globals.print_progress(|| "next, on each server: remove env_file from node.toml, as it overrides these values, then: systemctl reload baton".to_owned());
             }
             Ok(exit)
         }
-        Command::List { group } => {
+        EnvSubcommand::List { group } => {
             let group = group.resolve(&client).await?;
-            show(shared.output, &client.variables(&group).await?, |it| in_rows(&group, it));
+            show(globals.output, &client.variables(&group).await?, |it| {
+                variables_table(&group, it)
+            });
             let names = client.effects(&group).await.unwrap_or_default().overriding;
             if let Some(text) = baton_api::text::override_warning(group.as_str(), &names) {
-                tell_line(&format!("warning: {text}"));
+                eprint_line(&format!("warning: {text}"));
             }
             Ok(Exit::Done)
         }
@@ -281,22 +288,22 @@ pub async fn run(shared: &Shared, command: Command) -> CommandResult {
 
 /// Lets a server import. A file with values goes there as standard input, so that no disk gets it.
 async fn import_from_laptop(
-    shared: &Shared,
+    globals: &GlobalOptions,
     laptop: &Laptop,
     file: Option<&Path>,
     archive: Option<&Path>,
     env_file: bool,
 ) -> CommandResult {
     let input = match file.filter(|it| *it != Path::new("-")) {
-        Some(file) => Feed::File(File::open(file).map_err(|error| {
+        Some(file) => RelayInput::File(File::open(file).map_err(|error| {
             CommandError::refused(format!("{}: {error}. Nothing was changed", file.display()))
         })?),
-        None => Feed::Secret,
+        None => RelayInput::Secret,
     };
-    let server = if env_file { laptop.enter_named()? } else { laptop.enter()? };
+    let server = if env_file { laptop.connect_explicit()? } else { laptop.connect()? };
     let relay = match archive {
-        Some(archive) => transfer::upload(shared, &server, transfer::named_file(archive)?)?,
-        None => Relay::typed()?,
+        Some(archive) => transfer::upload(globals, &server, transfer::file_source(archive)?)?,
+        None => RelayedCommand::from_command_line()?,
     };
     relay.with_input(input).run(&server).await
 }
@@ -311,10 +318,15 @@ fn check_names(names: &[String]) -> Result<(), CommandError> {
 }
 
 /// Reads the value of each name from the terminal, or that of the only one from standard input.
-fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError> {
+fn read_values(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError> {
     let [name] = match <[String; 1]>::try_from(names.clone()) {
         Ok(only) if !std::io::stdin().is_terminal() => only,
-        _ => return names.into_iter().map(|name| Ok((name.clone(), at_prompt(&name)?))).collect(),
+        _ => {
+            return names
+                .into_iter()
+                .map(|name| Ok((name.clone(), prompt_for_value(&name)?)))
+                .collect();
+        }
     };
     let mut bytes = Vec::new();
     std::io::stdin()
@@ -339,22 +351,22 @@ fn ask_for(names: Vec<String>) -> Result<BTreeMap<String, String>, CommandError>
         )));
     }
     if value.ends_with('\n') && value.lines().count() == 1 {
-        tell_line(&format!(
+        eprint_line(&format!(
             "warning: the value of {name} ends with a line break, which the service gets, too. Unlike echo, printf %s adds none"
         ));
     }
     Ok([(name, value)].into())
 }
 
-fn at_prompt(name: &str) -> Result<String, CommandError> {
-    let value = ask_secret(&format!("Value of {name}"))?;
+fn prompt_for_value(name: &str) -> Result<String, CommandError> {
+    let value = prompt_secret(&format!("Value of {name}"))?;
     if value.contains('\n') {
-        tell_line(&format!("read {} lines", value.lines().count()));
+        eprint_line(&format!("read {} lines", value.lines().count()));
     }
     Ok(value)
 }
 
-fn from_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
+fn read_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
     let (name, text) = match file.filter(|it| *it != Path::new("-")) {
         Some(file) if relay::is_relayed() => {
             (file.display().to_string(), text_file::read_from(std::io::stdin(), FILE_BYTES_MAX))
@@ -368,44 +380,46 @@ fn from_dotenv(file: Option<&Path>) -> Result<ParsedVariables, CommandError> {
         }
     };
     let read = text.map_err(|it| it.to_string()).and_then(|it| ParsedVariables::from_dotenv(&it));
-    read.map_err(|why| CommandError::refused(format!("{name}: {why}. Nothing was changed")))
+    read.map_err(|reason| CommandError::refused(format!("{name}: {reason}. Nothing was changed")))
 }
 
-fn from_env_file(shared: &Shared, group: &GroupName) -> Result<ParsedVariables, CommandError> {
+fn read_env_file(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<ParsedVariables, CommandError> {
     let config =
-        load_config(shared, std::env::var_os("BATON_CONFIG").map(PathBuf::from), |_| None)?;
-    let found = config
-        .groups
-        .get(group)
-        .and_then(|it| Some((it.unit.environment.file.as_ref()?, it.container.is_some())));
-    let (file, is_for_engine) = found.ok_or_else(|| {
+        load_config(globals, std::env::var_os("BATON_CONFIG").map(PathBuf::from), |_| None)?;
+    let found = config.groups.get(group).and_then(|group_config| {
+        Some((group_config.unit.environment.file.as_ref()?, group_config.container.is_some()))
+    });
+    let (file, is_container) = found.ok_or_else(|| {
         CommandError::refused(format!("node.toml of this server has no env_file for {group}"))
     })?;
     let read =
-        if is_for_engine { ParsedVariables::from_engine } else { ParsedVariables::from_systemd };
+        if is_container { ParsedVariables::from_engine } else { ParsedVariables::from_systemd };
     let read =
         text_file::read(file, FILE_BYTES_MAX).map_err(|it| it.to_string()).and_then(|it| read(&it));
-    read.map_err(|why| {
-        CommandError::refused(format!("{}: {why}. Nothing was changed", file.display()))
+    read.map_err(|reason| {
+        CommandError::refused(format!("{}: {reason}. Nothing was changed", file.display()))
     })
 }
 
 /// Returns the values of an archive by those who got them, with the changes that were waiting for a deployment.
-fn from_archive(
-    shared: &Shared,
+fn read_archive(
+    globals: &GlobalOptions,
     file: &Path,
     group: &GroupName,
 ) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, CommandError> {
     let scratch =
-        access::temporary_directory(&shared.data_dir, ".import-").map_err(CommandError::error)?;
+        access::temporary_directory(&globals.data_dir, ".import-").map_err(CommandError::error)?;
     let MeshArchive { cluster, mesh, .. } =
         MeshArchive::open(file, scratch.path()).map_err(CommandError::refused)?;
     let found = cluster.vault(group).zip(cluster.groups().get(group));
     let (vault, old) =
         found.ok_or_else(|| CommandError::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
-        true => ask_secret("Recovery key of the mesh that was exported")?,
-        false => first_line_of_input().map_err(CommandError::error)?,
+        true => prompt_secret("Recovery key of the mesh that was exported")?,
+        false => read_stdin_line().map_err(CommandError::error)?,
     };
     let root = recovery::from_text(&text).map_err(CommandError::refused)?;
     if root.public() != mesh.0 {
@@ -418,18 +432,18 @@ fn from_archive(
         (vault.open(settings.keys(), &all, &[&root]), BTreeMap::<_, BTreeMap<_, _>>::new());
     for name in all.variables.keys() {
         match values.remove(name).zip(settings.variable_scope(name)) {
-            Some((value, reach)) => {
-                _ = parts.entry(reach).or_default().insert(name.clone(), value.0)
+            Some((value, scope)) => {
+                _ = parts.entry(scope).or_default().insert(name.clone(), value.0)
             }
             None => {
-                tell_line(&format!("warning: {name} is damaged in the archive, and is left out"))
+                eprint_line(&format!("warning: {name} is damaged in the archive, and is left out"))
             }
         }
     }
     let (in_force, newest) =
         (settings.revision(settings.in_force), settings.revision(settings.newest));
     for name in in_force.differences(&newest) {
-        tell_line(&match in_force.vars.get(&name) == newest.vars.get(&name) {
+        eprint_line(&match in_force.vars.get(&name) == newest.vars.get(&name) {
             true => format!(
                 "warning: a change of {name} was waiting for a deployment, and is taken now"
             ),
@@ -441,13 +455,19 @@ fn from_archive(
     Ok(parts)
 }
 
-fn in_rows(group: &GroupName, variables: &[VariableView]) -> String {
+fn variables_table(group: &GroupName, variables: &[VariableView]) -> String {
     if variables.is_empty() {
         return format!("{group} has no variables. To set one: baton env set NAME -g {group}");
     }
-    let row = |it: &VariableView| {
-        let builds = if it.build_only { "only".to_owned() } else { yes(it.build) };
-        vec![it.name.clone(), format_local_time(it.set_at), builds, yes(it.applied)]
+    let row = |variable: &VariableView| {
+        let builds =
+            if variable.build_only { "only".to_owned() } else { yes_or_no(variable.build) };
+        vec![
+            variable.name.clone(),
+            format_local_time(variable.set_at),
+            builds,
+            yes_or_no(variable.applied),
+        ]
     };
     table(&["NAME", "SET AT", "BUILDS", "APPLIED"], &Vec::from_iter(variables.iter().map(row)))
 }

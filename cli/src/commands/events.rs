@@ -9,14 +9,14 @@ use baton_api::request::EventsQuery;
 use baton_api::view::{first_line, format_local_time};
 use http_body_util::BodyExt as _;
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{Format, in_one_line, printable, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{OutputFormat, eprint_line, printable, single_line};
 
 /// How long the daemon may be away, as during its upgrade.
-const AWAY_FOR: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before the stream is resumed.
-const RESUME_AFTER: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Show the latest events: rollouts, maintenance, and servers that were lost.
 ///
@@ -36,11 +36,11 @@ pub struct Arguments {
     new: bool,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let mut last = EventId(arguments.after);
-    let past = shared.client().events(&EventsQuery { after: Some(last) }).await?;
+    let past = globals.client().events(&EventsQuery { after: Some(last) }).await?;
     if !arguments.follow {
-        past.iter().all(|event| print(shared.output, event));
+        past.iter().all(|event| print(globals.output, event));
         return Ok(Exit::Done);
     }
     if let Some(event) = past.last().filter(|_| arguments.new) {
@@ -48,51 +48,51 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     }
     let mut connected_at = Instant::now();
     loop {
-        match follow(shared, &mut last).await {
-            Ok(End::OutputClosed) => return Ok(Exit::Done),
-            Ok(End::DaemonGone) => connected_at = Instant::now(),
-            Err(failed) if connected_at.elapsed() > AWAY_FOR => return Err(failed),
+        match follow(globals, &mut last).await {
+            Ok(StreamEnd::OutputClosed) => return Ok(Exit::Done),
+            Ok(StreamEnd::DaemonGone) => connected_at = Instant::now(),
+            Err(failed) if connected_at.elapsed() > RECONNECT_TIMEOUT => return Err(failed),
             Err(_) => {}
         }
-        tokio::time::sleep(RESUME_AFTER).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
 /// End of a stream.
-enum End {
+enum StreamEnd {
     OutputClosed,
     DaemonGone,
 }
 
-async fn follow(shared: &Shared, last: &mut EventId) -> Result<End, CommandError> {
-    let mut body = shared.client().event_stream(&EventsQuery { after: Some(*last) }).await?;
+async fn follow(globals: &GlobalOptions, last: &mut EventId) -> Result<StreamEnd, CommandError> {
+    let mut body = globals.client().event_stream(&EventsQuery { after: Some(*last) }).await?;
     let mut unread = Vec::new();
     while let Some(Ok(frame)) = body.frame().await {
         unread.extend(frame.into_data().unwrap_or_default());
         while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = unread.drain(..=end).collect();
             if line.starts_with(b"event: gap") {
-                tell_line("warning: this server no longer has some of the events");
+                eprint_line("warning: this server no longer has some of the events");
             }
             let data = line.strip_prefix(b"data:").unwrap_or_default();
             let Ok(event) = serde_json::from_slice::<NumberedEvent>(data) else { continue };
             *last = event.id;
-            if !print(shared.output, &event) {
-                return Ok(End::OutputClosed);
+            if !print(globals.output, &event) {
+                return Ok(StreamEnd::OutputClosed);
             }
         }
     }
-    Ok(End::DaemonGone)
+    Ok(StreamEnd::DaemonGone)
 }
 
 /// Prints an event, and returns whether anybody still reads.
-fn print(format: Format, it: &NumberedEvent) -> bool {
+fn print(format: OutputFormat, numbered: &NumberedEvent) -> bool {
     let line = match format {
-        Format::Json => serde_json::to_string(it).unwrap_or_default(),
-        Format::Text => {
-            let detail = it.event.detail.as_deref().map(|it| format!(": {}", first_line(it)));
+        OutputFormat::Json => serde_json::to_string(numbered).unwrap_or_default(),
+        OutputFormat::Text => {
+            let detail = numbered.event.detail.as_deref().map(|it| format!(": {}", first_line(it)));
             let (time, summary) =
-                (format_local_time(it.event.at.0), in_one_line(&it.event.summary));
+                (format_local_time(numbered.event.at.0), single_line(&numbered.event.summary));
             format!("{time}  {summary}{}", detail.unwrap_or_default())
         }
     };

@@ -13,15 +13,15 @@ use baton_backup::destination::ArchiveDestination;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::RelayedCommand;
 use crate::laptop::transfer::download as download_from;
-use crate::options::shared::Shared;
-use crate::ssh::Remote;
-use crate::terminal::output::{Format, done, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::ssh::SshSession;
+use crate::terminal::output::{OutputFormat, eprint_line, print_done};
 use crate::views::transfer;
 
 /// Time without progress after which a release counts as one that no server has.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(30);
+const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Write the groups, policies, history, audit log and kept releases of the mesh to one archive.
 ///
@@ -37,7 +37,7 @@ pub struct Arguments {
 
 /// Content of an archive.
 #[derive(Serialize, Deserialize)]
-struct Exported {
+struct ExportSummary {
     #[serde(skip_deserializing)]
     file: PathBuf,
     releases: Vec<String>,
@@ -46,43 +46,43 @@ struct Exported {
     audit_entries: usize,
 }
 
-pub async fn run(shared: &Shared, Arguments { file }: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, Arguments { file }: Arguments) -> CommandResult {
     let cannot_write = |error: std::io::Error| {
         CommandError::refused(format!("cannot write {}: {error}", file.display()))
     };
     let destination = ArchiveDestination::open(&file).map_err(cannot_write)?;
     let handle = destination.open_temporary_file().map_err(cannot_write)?;
-    let exported = match &shared.laptop {
-        Some(laptop) => download(&laptop.enter()?, handle)?,
-        None => write(shared, handle, &file).await?,
+    let exported = match &globals.laptop {
+        Some(laptop) => download(&laptop.connect()?, handle)?,
+        None => write_archive(globals, handle, &file).await?,
     };
-    let is_output = destination.is_stdout();
+    let is_stdout = destination.is_stdout();
     if let Some(earlier) = destination.finish(!exported.missing.is_empty()).map_err(cannot_write)? {
-        tell_line(&format!(
+        eprint_line(&format!(
             "the earlier archive may have those files, and stays as {}",
             earlier.display()
         ));
     }
-    let Exported { releases, groups, audit_entries, .. } = &exported;
-    let words = format!(
+    let ExportSummary { releases, groups, audit_entries, .. } = &exported;
+    let message = format!(
         "{}: groups: {groups}, releases: {}, entries of the audit log: {audit_entries}",
         file.display(),
         releases.len()
     );
-    let result = json!(Exported { file, ..exported });
-    match (is_output, shared.output) {
-        (true, Format::Text) => tell_line(&words),
-        (true, Format::Json) => tell_line(&result.to_string()),
-        (false, format) => done(format, result, &words),
+    let result = json!(ExportSummary { file, ..exported });
+    match (is_stdout, globals.output) {
+        (true, OutputFormat::Text) => eprint_line(&message),
+        (true, OutputFormat::Json) => eprint_line(&result.to_string()),
+        (false, format) => print_done(format, result, &message),
     }
     Ok(Exit::Done)
 }
 
 /// Lets a server write the archive.
-fn download(server: &Remote, handle: File) -> Result<Exported, CommandError> {
+fn download(server: &SshSession, handle: File) -> Result<ExportSummary, CommandError> {
     let result = download_from(
         server,
-        &format!("exec {}", Relay::new(["export", "-", "-ojson"]).line()),
+        &format!("exec {}", RelayedCommand::new(["export", "-", "-ojson"]).shell_command()),
         handle,
     )?;
     serde_json::from_value(result).map_err(|_| {
@@ -93,25 +93,31 @@ fn download(server: &Remote, handle: File) -> Result<Exported, CommandError> {
     })
 }
 
-async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, CommandError> {
-    let export = shared.client().export().await?;
+async fn write_archive(
+    globals: &GlobalOptions,
+    handle: File,
+    file: &Path,
+) -> Result<ExportSummary, CommandError> {
+    let export = globals.client().export().await?;
     if export.index.nodes.is_empty() {
         return Err(CommandError::refused("this server is in no mesh yet"));
     }
     let mut writer = ArchiveWriter::create(handle, file, &export).map_err(CommandError::error)?;
-    let here = shared.client().transfers().await?;
-    let is_kept = |it: &&ReleaseView| {
-        export.kept.contains(&it.id) || here.iter().any(|copy| copy.staged && copy.release == it.id)
+    let local_copies = globals.client().transfers().await?;
+    let is_kept = |view: &&ReleaseView| {
+        export.kept.contains(&view.id)
+            || local_copies.iter().any(|copy| copy.staged && copy.release == view.id)
     };
     let (mut included, mut missing) = (Vec::new(), Vec::new());
     for release in export.index.releases.iter().filter(is_kept) {
         let name = format!("{}@{}", release.service, release.version);
         let request = FetchRequest { release: release.id.clone() };
-        match transfer::fetch(shared, &request, ARRIVES_WITHIN).await {
+        match transfer::fetch(globals, &request, FETCH_STALL_TIMEOUT).await {
             Ok((_, tree)) => {
                 let id = release.id.parse().map_err(CommandError::error)?;
-                let (shared, request) = (shared.clone(), request.clone());
-                let keeping = tokio::spawn(async move { transfer::keep(&shared, &request).await });
+                let (globals, request) = (globals.clone(), request.clone());
+                let keeping =
+                    tokio::spawn(async move { transfer::keep_alive(&globals, &request).await });
                 let added = tokio::task::block_in_place(|| writer.add_release(id, &tree));
                 keeping.abort();
                 added.map_err(|error| {
@@ -123,7 +129,7 @@ async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, C
             }
             // A full disk may have cost an earlier release its place. The present one must not be missing from a backup.
             Err(failed) if failed.exit == Exit::TimedOut && !is_in_service(&export, release) => {
-                tell_line(&format!(
+                eprint_line(&format!(
                     "warning: no server offers {name}, so the archive lacks its files"
                 ));
                 missing.push(name);
@@ -138,13 +144,13 @@ async fn write(shared: &Shared, handle: File, file: &Path) -> Result<Exported, C
     }
     writer.finish().map_err(CommandError::error)?;
     let (groups, audit_entries) = (export.index.groups.len(), export.index.audit.len());
-    Ok(Exported { file: PathBuf::new(), releases: included, missing, groups, audit_entries })
+    Ok(ExportSummary { file: PathBuf::new(), releases: included, missing, groups, audit_entries })
 }
 
 fn is_in_service(export: &Export, release: &ReleaseView) -> bool {
     let mut groups = export.index.groups.iter();
-    groups.any(|it| {
-        it.service.as_ref() == Some(&release.service)
-            && it.version.as_ref() == Some(&release.version)
+    groups.any(|group| {
+        group.service.as_ref() == Some(&release.service)
+            && group.version.as_ref() == Some(&release.version)
     })
 }

@@ -11,10 +11,10 @@ use baton_deploy::follow::{self, FollowSettings};
 use baton_source::{absolute, github};
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, or_dash, show, table};
+use crate::terminal::output::{or_dash, print_done, show, table};
 use crate::terminal::signals::Signals;
 
 /// Deploy each push to a branch, or each release on GitHub.
@@ -87,7 +87,7 @@ enum Command {
 }
 
 /// Follows a source here, or installs a systemd unit that does.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments {
         command,
         source,
@@ -102,11 +102,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         foreground,
     } = arguments;
     let source = match (command, source) {
-        (Some(Command::Remove(arguments)), _) => return remove(shared, arguments).await,
+        (Some(Command::Remove(arguments)), _) => return remove(globals, arguments).await,
         (None, Some(source)) => source,
-        (Some(Command::List) | None, _) => return list(shared).await,
+        (Some(Command::List) | None, _) => return list(globals).await,
     };
-    let group = group.resolve(&shared.client()).await?;
+    let group = group.resolve(&globals.client()).await?;
     if after.as_ref() == Some(&group) {
         return Err(CommandError::refused("--after needs another group than -g"));
     }
@@ -124,34 +124,37 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         api,
     };
     if foreground {
-        follow::run(&shared.context(), &settings, Signals::catch()?.next()).await?;
+        follow::run(&globals.client_context(), &settings, Signals::catch()?.next()).await?;
         return Ok(Exit::Done);
     }
-    let unit = follow::install(&shared.context(), &settings).await?;
+    let unit = follow::install(&globals.client_context(), &settings).await?;
     let FollowSettings { source, group, .. } = settings;
     let what = if releases { "release" } else { "push" };
-    let words = format!(
+    let message = format!(
         "{group} follows {source}: this server deploys each {what}. Its messages: journalctl -u {unit}"
     );
-    let answer = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
-    done(shared.output, answer, &words);
+    let result = json!({"group": group, "branch": source, "releases": releases, "unit": unit});
+    print_done(globals.output, result, &message);
     Ok(Exit::Done)
 }
 
 /// Stops and removes the unit.
-pub async fn remove(shared: &Shared, RemoveArguments { group }: RemoveArguments) -> CommandResult {
-    let group = group.resolve(&shared.client()).await?;
+pub async fn remove(
+    globals: &GlobalOptions,
+    RemoveArguments { group }: RemoveArguments,
+) -> CommandResult {
+    let group = group.resolve(&globals.client()).await?;
     follow::uninstall(&group)?;
-    let words = format!("this server no longer deploys to {group} by itself");
-    done(shared.output, json!({"group": group, "branch": null}), &words);
+    let message = format!("this server no longer deploys to {group} by itself");
+    print_done(globals.output, json!({"group": group, "branch": null}), &message);
     Ok(Exit::Done)
 }
 
-async fn list(shared: &Shared) -> CommandResult {
-    show(shared.output, &shared.client().status().await?.followers, |followers| {
-        let row = |it: &FollowerState| {
-            let state = or_dash(it.obstacle.as_ref().or(it.waits.as_ref()));
-            vec![it.group.to_string(), it.source.clone(), state]
+async fn list(globals: &GlobalOptions) -> CommandResult {
+    show(globals.output, &globals.client().status().await?.followers, |followers| {
+        let row = |follower: &FollowerState| {
+            let state = or_dash(follower.obstacle.as_ref().or(follower.waits.as_ref()));
+            vec![follower.group.to_string(), follower.source.clone(), state]
         };
         table(&["GROUP", "SOURCE", "HELD UP BY"], &followers.iter().map(row).collect::<Vec<_>>())
     });

@@ -4,10 +4,10 @@ use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::GateState;
 use baton_base::id::GateName;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::terminal::output::show;
-use crate::views::gate_in_words;
+use crate::views::format_gate;
 
 /// Measure a gate of this server now, as after a stage of a rollout.
 ///
@@ -24,11 +24,11 @@ pub struct Arguments {
 }
 
 /// Measures the gate.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { gate, group } = arguments;
-    let group = group.resolve(&shared.client()).await?;
-    let view = shared.client().measure_gate(&group, &gate).await?;
-    show(shared.output, &view, gate_in_words);
+    let group = group.resolve(&globals.client()).await?;
+    let view = globals.client().measure_gate(&group, &gate).await?;
+    show(globals.output, &view, format_gate);
     Ok(match view.state {
         GateState::Passed => Exit::Done,
         GateState::Failed => Exit::RolledBack,

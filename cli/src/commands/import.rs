@@ -15,11 +15,11 @@ use baton_host::keys::MeshFile;
 use baton_host::store::Store;
 use baton_rollout::cluster::ClusterState;
 
-use crate::laptop::relay::Feed;
+use crate::laptop::relay::RelayInput;
 use crate::laptop::transfer;
-use crate::options::shared::Shared;
-use crate::provision::founding::Keys;
-use crate::terminal::output::{is_affirmed, joined_or_dash, table, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::provision::founding::FounderKeys;
+use crate::terminal::output::{confirm_explicitly, eprint_line, joined_or_dash, table};
 
 /// Found a new mesh from an archive of `baton export`.
 ///
@@ -39,13 +39,16 @@ pub struct Arguments {
     confirm: Vec<String>,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    if let Some(laptop) = &shared.laptop {
-        let (file, server) = (transfer::named_file(&arguments.file)?, laptop.enter_named()?);
-        return transfer::upload(shared, &server, file)?.with_input(Feed::Own).run(&server).await;
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    if let Some(laptop) = &globals.laptop {
+        let (file, server) = (transfer::file_source(&arguments.file)?, laptop.connect_explicit()?);
+        return transfer::upload(globals, &server, file)?
+            .with_input(RelayInput::Inherit)
+            .run(&server)
+            .await;
     }
-    let uploaded = transfer::uploaded()?;
-    let dir = &shared.data_dir;
+    let uploaded = transfer::uploaded_source()?;
+    let dir = &globals.data_dir;
     FileAccess::Traversable
         .ensure_directory(dir)
         .map_err(|error| CommandError::refused(format!("{}: {error}", dir.display())))?;
@@ -61,34 +64,38 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
             "this server is in another mesh than the one that was exported; nothing was changed",
         ));
     }
-    let confirmed = confirm(&archive.importable_releases(), &arguments.confirm)?;
-    let changes = changes(&archive.cluster, &confirmed);
-    changes.iter().for_each(|change| tell_line(change));
-    if arguments.confirm.is_empty() && !changes.is_empty() && !is_affirmed("Found the mesh?") {
+    let confirmed = confirm_releases(&archive.importable_releases(), &arguments.confirm)?;
+    let changes = describe_changes(&archive.cluster, &confirmed);
+    changes.iter().for_each(|change| eprint_line(change));
+    if arguments.confirm.is_empty() && !changes.is_empty() && !confirm_explicitly("Found the mesh?")
+    {
         return Err(CommandError::refused("nothing was changed"));
     }
-    let store = daemon::stop(&shared.context())
+    let store = daemon::stop(&globals.client_context())
         .and_then(|()| Store::open(dir).map_err(daemon::explain_store_error))?;
     if let Err(error) = archive.stage(&store, &confirmed) {
         drop(store);
-        daemon::resume(&shared.context())?;
+        daemon::resume(&globals.client_context())?;
         return Err(CommandError::refused(format!(
             "{}: {error}. No mesh was founded",
             arguments.file.display()
         )));
     }
     let old_files = import::leave(&store, archive.mesh).map_err(CommandError::error)?;
-    let keys = Keys::create(dir)?;
+    let keys = FounderKeys::create(dir)?;
     archive.prepare_new_mesh(&store, &keys.signer, &confirmed).map_err(CommandError::error)?;
     drop(store);
-    let started = keys.found(shared, archive.name.clone()).await?;
-    old_files.inspect(|it| {
-        tell_line(&format!("the keys and the state of the old mesh stay in {}", it.display()))
+    let started = keys.create_mesh(globals, archive.name.clone()).await?;
+    old_files.inspect(|directory| {
+        eprint_line(&format!(
+            "the keys and the state of the old mesh stay in {}",
+            directory.display()
+        ))
     });
     if !started {
-        tell_line(&format!("Start the daemon: {}", daemon::MANUAL_START_HINT));
+        eprint_line(&format!("Start the daemon: {}", daemon::MANUAL_START_HINT));
     }
-    tell_line(&format!(
+    eprint_line(&format!(
         "The archive has no uploads, databases or files of /etc. First restore the paths of `persist`, node.toml, secrets and adopted units on each server\nNext, let the other servers follow: baton init {} --with HOST --witness HOST\nCI systems need new keys: baton key new",
         archive.name
     ));
@@ -96,65 +103,74 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
 }
 
 /// Lists the releases, and returns those that the person confirms.
-fn confirm(
-    offers: &[ArchivedRelease],
+fn confirm_releases(
+    releases: &[ArchivedRelease],
     named: &[String],
 ) -> Result<BTreeSet<ReleaseId>, CommandError> {
-    let row = |it: &ArchivedRelease| {
-        vec![it.name.clone(), it.id.to_string(), it.signer.clone(), joined_or_dash(&it.groups)]
+    let row = |release: &ArchivedRelease| {
+        vec![
+            release.name.clone(),
+            release.id.to_string(),
+            release.signer.clone(),
+            joined_or_dash(&release.groups),
+        ]
     };
-    tell_line(&table(
+    eprint_line(&table(
         &["RELEASE", "ID", "SIGNED BY", "IN SERVICE"],
-        &offers.iter().map(row).collect::<Vec<_>>(),
+        &releases.iter().map(row).collect::<Vec<_>>(),
     ));
     if named.is_empty() {
-        if !(offers.is_empty() || std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
+        if !(releases.is_empty()
+            || std::io::stdin().is_terminal() && std::io::stderr().is_terminal())
         {
             let text = "name the releases that you trust: --confirm SERVICE@VERSION,… or --confirm all. Nothing was changed";
             return Err(CommandError::refused(text));
         }
-        let question = |it: &ArchivedRelease| {
-            format!("Sign {} ({}) of {} anew?", it.name, it.id.short(), it.signer)
+        let question = |release: &ArchivedRelease| {
+            format!("Sign {} ({}) of {} anew?", release.name, release.id.short(), release.signer)
         };
-        return Ok(offers
+        return Ok(releases
             .iter()
-            .filter(|it| is_affirmed(&question(it)))
+            .filter(|it| confirm_explicitly(&question(it)))
             .map(|it| it.id)
             .collect_set());
     }
-    chosen(offers, named)
-        .map_err(|why| CommandError::refused(format!("{why}; nothing was changed")))
+    select_releases(releases, named)
+        .map_err(|reason| CommandError::refused(format!("{reason}; nothing was changed")))
 }
 
 /// Returns the releases that are named. Anybody who can change the archive can choose a name, so one in doubt needs its id.
-fn chosen(offers: &[ArchivedRelease], named: &[String]) -> Result<BTreeSet<ReleaseId>, String> {
+fn select_releases(
+    releases: &[ArchivedRelease],
+    named: &[String],
+) -> Result<BTreeSet<ReleaseId>, String> {
     let is_named_by_id = |it: &ArchivedRelease| named.contains(&it.id.to_string());
     let mut chosen = BTreeSet::new();
     for name in named {
-        let is_meant = |it: &&ArchivedRelease| match name.as_str() {
-            "all" => it.is_trusted || !it.groups.is_empty(),
-            name => it.name == name || it.id.to_string() == name,
+        let is_match = |release: &&ArchivedRelease| match name.as_str() {
+            "all" => release.is_trusted || !release.groups.is_empty(),
+            name => release.name == name || release.id.to_string() == name,
         };
-        let meant: Vec<_> = offers.iter().filter(is_meant).collect();
-        if let Some(it) = meant.iter().find(|it| !it.is_trusted && !is_named_by_id(it)) {
+        let matching: Vec<_> = releases.iter().filter(is_match).collect();
+        if let Some(it) = matching.iter().find(|it| !it.is_trusted && !is_named_by_id(it)) {
             return Err(format!(
                 "{} has no valid signature: if you trust it, name its id",
                 it.name
             ));
         }
-        match meant.len() {
+        match matching.len() {
             0 if name != "all" => return Err(format!("the archive has no release {name}")),
             2.. if name != "all" => {
                 return Err(format!("several releases are called {name}: name an id"));
             }
-            _ => chosen.extend(meant.iter().map(|it| it.id)),
+            _ => chosen.extend(matching.iter().map(|it| it.id)),
         }
     }
     Ok(chosen)
 }
 
 /// Describes the groups that do not go on as they were.
-fn changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
+fn describe_changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
     let mut changes = Vec::new();
     for (name, group) in old.groups() {
         if let Some(rollout) = group.active() {
@@ -170,12 +186,12 @@ fn changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
         if group.settings.definition.is_some() {
             changes.push(format!("{name}: once its servers have joined, name them again: baton group create {name} --servers SERVER,…"));
         }
-        let Some(present) = group.stable.filter(|it| !confirmed.contains(it)) else { continue };
+        let Some(current) = group.stable.filter(|it| !confirmed.contains(it)) else { continue };
         let instead = match group.stable_among(confirmed) {
             Some(release) => format!("Each server restarts with {} as soon as it joins", old.version_of(release)),
             None => "Servers of the old mesh KEEP RUNNING it until the next deployment, which restarts all of them at once".to_owned(),
         };
-        changes.push(format!("{name}: {} is not confirmed. {instead}", old.version_of(present)));
+        changes.push(format!("{name}: {} is not confirmed. {instead}", old.version_of(current)));
     }
     changes
 }
@@ -185,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_in_doubt_is_confirmed_only_by_its_id() {
+    fn ambiguous_or_untrusted_release_is_confirmed_only_by_id() {
         let offer = |id, name: &str, is_trusted| ArchivedRelease {
             id: ReleaseId([id; 32]),
             name: name.to_owned(),
@@ -193,26 +209,27 @@ mod tests {
             is_trusted,
             groups: Vec::new(),
         };
-        let mut offers = [
+        let mut releases = [
             offer(1, "a@1", true),
             offer(2, "a@2", true),
             offer(3, "a@2", true),
             offer(4, "a@4", false),
         ];
-        let forged = offers[3].id.to_string();
-        let ids = |offers: &[ArchivedRelease], names: &[&str]| {
+        let forged = releases[3].id.to_string();
+        let ids = |releases: &[ArchivedRelease], names: &[&str]| {
             let names: Vec<_> = names.iter().map(|it| (*it).to_owned()).collect();
-            chosen(offers, &names).map(|ids| ids.iter().map(|it| it.0[0]).collect::<Vec<_>>())
+            select_releases(releases, &names)
+                .map(|ids| ids.iter().map(|it| it.0[0]).collect::<Vec<_>>())
         };
-        assert_eq!(ids(&offers, &["a@1", &forged]).unwrap(), [1, 4]);
-        assert_eq!(ids(&offers, &["all"]).unwrap(), [1, 2, 3]);
-        for (name, why) in
+        assert_eq!(ids(&releases, &["a@1", &forged]).unwrap(), [1, 4]);
+        assert_eq!(ids(&releases, &["all"]).unwrap(), [1, 2, 3]);
+        for (name, reason) in
             [("a@2", "several"), ("a@4", "no valid signature"), ("a@5", "no release")]
         {
-            assert!(ids(&offers, &[name]).unwrap_err().contains(why), "{name}");
+            assert!(ids(&releases, &[name]).unwrap_err().contains(reason), "{name}");
         }
-        offers[3].groups.push("web".to_owned());
-        assert!(ids(&offers, &["all"]).is_err(), "the group would go back unasked");
-        assert_eq!(ids(&offers, &["all", &forged]).unwrap(), [1, 2, 3, 4]);
+        releases[3].groups.push("web".to_owned());
+        assert!(ids(&releases, &["all"]).is_err(), "the group would go back unasked");
+        assert_eq!(ids(&releases, &["all", &forged]).unwrap(), [1, 2, 3, 4]);
     }
 }

@@ -10,12 +10,12 @@ use baton_node::state_db::STATE_FILE;
 use baton_provision::admission::token;
 
 use crate::laptop::projects;
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::package::install_if_missing;
-use crate::provision::founding::{Keys, start};
-use crate::ssh::mesh::Mesh;
-use crate::ssh::setup::Servers;
-use crate::terminal::output::{Format, is_confirmed, print_line};
+use crate::provision::founding::{FounderKeys, start_daemon};
+use crate::ssh::setup::SetupOptions;
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::{OutputFormat, confirm_default_yes, print_line};
 
 /// Found a mesh: from a laptop, or on this machine.
 ///
@@ -39,17 +39,17 @@ pub struct Arguments {
     /// Name of the mesh.
     name: MeshName,
     #[command(flatten)]
-    servers: Servers,
+    servers: SetupOptions,
 }
 
 /// Founds the mesh, and sets up the other servers if any are named.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { name, mut servers } = arguments;
-    if shared.named_servers().next().is_some() || (!servers.is_empty() && stays_outside(shared)?) {
-        servers.lead_with(&Vec::from_iter(shared.named_servers().cloned()));
-        let mut servers = servers.open()?.checked(&[])?;
-        let mesh = servers.found_there(shared, &name).await?;
-        return servers.set_up(shared, &mesh).await;
+    if globals.ssh_servers().next().is_some() || (!servers.is_empty() && is_laptop(globals)?) {
+        servers.prepend_members(&Vec::from_iter(globals.ssh_servers().cloned()));
+        let mut servers = servers.connect_from_laptop()?.check(&[])?;
+        let mesh = servers.create_mesh(globals, &name).await?;
+        return servers.set_up(globals, &mesh).await;
     }
     if servers.is_empty() {
         if !CAN_SERVE {
@@ -57,29 +57,29 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
                 "a mesh needs Linux servers. Name them: baton init {name} --with USER@SERVER,…"
             )));
         }
-        if !may_found_here(shared) {
+        if !may_found_here(globals) {
             return Err(CommandError::refused(format!(
                 "only root can found a mesh on this machine: sudo baton init {name}. From a laptop, name the servers: baton init {name} --with USER@SERVER,…"
             )));
         }
-        install_if_missing(shared)?;
-        let started = found(shared, name.clone()).await?;
-        if shared.output == Format::Text {
+        install_if_missing(globals)?;
+        let started = found_mesh(globals, name.clone()).await?;
+        if globals.output == OutputFormat::Text {
             print_line(&next_steps(&name, started));
         }
         return Ok(Exit::Done);
     }
-    let servers = servers.connect().await?.checked(&[])?;
-    let is_founded = is_founded(shared, &name)?;
-    install_if_missing(shared)?;
-    let is_configured = servers.configure_here(shared)?;
-    let runs = match is_founded {
-        true if !is_configured && answers(shared).await => true,
-        true => start(shared).await?,
-        false => found(shared, name).await?,
+    let servers = servers.connect().await?.check(&[])?;
+    let is_founded = is_founded(globals, &name)?;
+    install_if_missing(globals)?;
+    let is_configured = servers.configure_local(globals)?;
+    let is_running = match is_founded {
+        true if !is_configured && daemon_responds(globals).await => true,
+        true => start_daemon(globals).await?,
+        false => found_mesh(globals, name).await?,
     };
-    match runs {
-        true => servers.set_up(shared, &Mesh::Here(shared.clone())).await,
+    match is_running {
+        true => servers.set_up(globals, &MeshHandle::Local(globals.clone())).await,
         false => Err(CommandError::error(format!(
             "the daemon does not run here. Start it ({}), and repeat this command",
             daemon::MANUAL_START_HINT
@@ -87,28 +87,30 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     }
 }
 
-fn may_found_here(shared: &Shared) -> bool {
-    shared.names_node()
+fn may_found_here(globals: &GlobalOptions) -> bool {
+    globals.targets_local_node()
         || rustix::process::geteuid().is_root()
-        || rustix::fs::access(&shared.data_dir, rustix::fs::Access::WRITE_OK).is_ok()
+        || rustix::fs::access(&globals.data_dir, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
 /// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
-fn stays_outside(shared: &Shared) -> Result<bool, CommandError> {
+fn is_laptop(globals: &GlobalOptions) -> Result<bool, CommandError> {
     if !CAN_SERVE {
         return Ok(true);
     }
     let question = "You are not root, so this machine stays outside the mesh. Go on?";
     // Root on a laptop, as in the container of a CI job, must not found a second mesh on that machine.
-    if !shared.names_node()
-        && projects::find(shared.mesh.as_ref())?.is_some()
-        && !shared.data_dir.join("mesh").exists()
+    if !globals.targets_local_node()
+        && projects::find(globals.mesh.as_ref())?.is_some()
+        && !globals.data_dir.join("mesh").exists()
     {
         return Ok(true);
     }
-    match may_found_here(shared) {
+    match may_found_here(globals) {
         true => Ok(false),
-        false if std::env::var_os("SSH_CONNECTION").is_none() || is_confirmed(question) => Ok(true),
+        false if std::env::var_os("SSH_CONNECTION").is_none() || confirm_default_yes(question) => {
+            Ok(true)
+        }
         false => Err(CommandError::refused(
             "nothing was changed. To found the mesh on this machine, use sudo",
         )),
@@ -116,13 +118,13 @@ fn stays_outside(shared: &Shared) -> Result<bool, CommandError> {
 }
 
 /// Returns whether the daemon answers.
-async fn answers(shared: &Shared) -> bool {
-    shared.client().status().await.is_ok()
+async fn daemon_responds(globals: &GlobalOptions) -> bool {
+    globals.client().status().await.is_ok()
 }
 
 /// Returns whether this server has founded the mesh already.
-fn is_founded(shared: &Shared, name: &MeshName) -> Result<bool, CommandError> {
-    let dir = &shared.data_dir;
+fn is_founded(globals: &GlobalOptions, name: &MeshName) -> Result<bool, CommandError> {
+    let dir = &globals.data_dir;
     let Some(node) = keys::load(dir, KeyFile::Node).map_err(CommandError::error)? else {
         return Ok(false);
     };
@@ -134,7 +136,7 @@ fn is_founded(shared: &Shared, name: &MeshName) -> Result<bool, CommandError> {
         let text = format!("this server is in mesh {} already, and not in {name}", mesh.name);
         return Err(CommandError::refused(text));
     }
-    if !token::can_issue(&shared.context()) {
+    if !token::can_issue(&globals.client_context()) {
         let text = "this server has joined the mesh; set up others from the server that founded it";
         return Err(CommandError::refused(text));
     }
@@ -142,8 +144,8 @@ fn is_founded(shared: &Shared, name: &MeshName) -> Result<bool, CommandError> {
 }
 
 /// Creates the keys and the mesh file, and starts the daemon. Returns whether it runs.
-async fn found(shared: &Shared, name: MeshName) -> Result<bool, CommandError> {
-    let dir = &shared.data_dir;
+async fn found_mesh(globals: &GlobalOptions, name: MeshName) -> Result<bool, CommandError> {
+    let dir = &globals.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let node = NodeId(node.public());
     let root = keys::load(dir, KeyFile::Root).map_err(CommandError::error)?;
@@ -164,7 +166,7 @@ async fn found(shared: &Shared, name: MeshName) -> Result<bool, CommandError> {
     if restore::has_inherited_state(dir) {
         return Err(CommandError::refused("an import was interrupted here: repeat baton import"));
     }
-    Keys::create(dir)?.found(shared, name).await
+    FounderKeys::create(dir)?.create_mesh(globals, name).await
 }
 
 fn next_steps(name: &MeshName, started: bool) -> String {

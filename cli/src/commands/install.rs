@@ -12,9 +12,11 @@ use baton_node::VERSION;
 use flate2::Compression;
 use serde_json::json;
 
-use crate::options::shared::Shared;
-use crate::package::{self, Contents, Format, INSTALLED, Program, System};
-use crate::terminal::output::{done, print_line, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::package::{
+    self, BatonBinary, INSTALLED_PATH, PackageContents, PackageFormat, ServerPlatform,
+};
+use crate::terminal::output::{eprint_line, print_done, print_line};
 
 /// Install this binary on this server, with the units of its daemon.
 ///
@@ -27,27 +29,27 @@ use crate::terminal::output::{done, print_line, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared, command: clap::Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: clap::Command) -> CommandResult {
     if !rustix::process::geteuid().is_root() {
         return Err(CommandError::refused(
             "only root can install baton on a server: repeat this with sudo. A laptop needs only the binary, anywhere in its PATH",
         ));
     }
-    let system = System::here()?;
-    let contents = Program::running().and_then(|it| Contents::new(it, &command, &[]));
+    let system = ServerPlatform::detect_local()?;
+    let contents = BatonBinary::running().and_then(|it| PackageContents::new(it, &command, &[]));
     package::install(&contents.map_err(CommandError::error)?, &system)?;
-    let words = format!("baton {VERSION} is installed as {INSTALLED}");
+    let message = format!("baton {VERSION} is installed as {INSTALLED_PATH}");
     let started = daemon::await_start().await;
-    started.map_err(|why| {
-        CommandError::error(format!("{words}, but its daemon does not start: {why}"))
+    started.map_err(|reason| {
+        CommandError::error(format!("{message}, but its daemon does not start: {reason}"))
     })?;
     let is_member = matches!(MeshFile::read_mesh_id(DATA_DIR.as_ref()), Ok(Some(_)));
     if is_member && systemctl(&["is-active", DAEMON_UNIT]).is_err() {
-        tell_line(
+        eprint_line(
             "warning: this server is in a mesh, and its daemon is turned off. To start it: systemctl unmask baton && systemctl enable --now baton",
         );
     }
-    done(shared.output, json!({"version": VERSION, "program": INSTALLED}), &words);
+    print_done(globals.output, json!({"version": VERSION, "program": INSTALLED_PATH}), &message);
     Ok(Exit::Done)
 }
 
@@ -61,7 +63,7 @@ pub struct PackageArguments {
     program: Option<PathBuf>,
     /// Formats to write.
     #[arg(long, value_delimiter = ',', default_value = "deb,rpm,tar")]
-    format: Vec<Format>,
+    format: Vec<PackageFormat>,
     /// File to add to the documents.
     #[arg(long, value_name = "FILE")]
     document: Vec<PathBuf>,
@@ -75,11 +77,12 @@ pub struct PackageArguments {
 
 pub fn package(arguments: &PackageArguments, command: &clap::Command) -> CommandResult {
     let write = || {
-        let program = arguments.program.as_deref().map_or_else(Program::running, Program::read)?;
-        let mut contents = Contents::new(program, command, &arguments.document)?;
+        let program =
+            arguments.program.as_deref().map_or_else(BatonBinary::running, BatonBinary::read)?;
+        let mut contents = PackageContents::new(program, command, &arguments.document)?;
         contents.revision = arguments.revision;
         for format in &arguments.format {
-            let (name, bytes) = format.make(&contents, Compression::new(arguments.compression))?;
+            let (name, bytes) = format.build(&contents, Compression::new(arguments.compression))?;
             let path = arguments.directory.join(name);
             FileAccess::Public.write(&path, bytes)?;
             print_line(&path.to_string_lossy());

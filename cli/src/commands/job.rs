@@ -4,13 +4,13 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::{JobView, RunView};
 use baton_base::id::{GroupName, JobName};
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::terminal::output::{or_dash, printable, show, table};
 
 /// Subcommands of `baton job`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum JobSubcommand {
     /// List the jobs, each with its last run and its next one.
     ///
     ///   baton job list
@@ -31,39 +31,40 @@ pub enum Command {
 }
 
 /// Lists the jobs, or shows one.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
-    let client = shared.client();
+pub async fn run(globals: &GlobalOptions, command: JobSubcommand) -> CommandResult {
+    let client = globals.client();
     let mut jobs = client.jobs().await?;
     match command {
-        Command::List { group } => {
+        JobSubcommand::List { group } => {
             let groups = client.groups().await?;
-            let is_asked = |name: &str| group.as_ref().is_none_or(|it| it.as_str() == name);
+            let is_selected = |name: &str| group.as_ref().is_none_or(|it| it.as_str() == name);
             if let Some(group) =
-                group.as_ref().filter(|_| !groups.iter().any(|it| is_asked(&it.name)))
+                group.as_ref().filter(|_| !groups.iter().any(|it| is_selected(&it.name)))
             {
                 return Err(CommandError::refused(format!(
                     "there is no group {group}; to list them: baton group list"
                 )));
             }
-            jobs.retain(|job| is_asked(&job.group));
-            let off = groups.iter().filter(|it| it.policy.as_ref().is_some_and(|it| !it.jobs));
-            let off = off.filter(|it| is_asked(&it.name)).map(|it| {
+            jobs.retain(|job| is_selected(&job.group));
+            let off = groups.iter().filter(|view| view.policy.as_ref().is_some_and(|it| !it.jobs));
+            let off = off.filter(|it| is_selected(&it.name)).map(|view| {
                 format!(
                     "\n{0}: jobs are off. To turn them on: baton group set {0} --jobs on",
-                    it.name
+                    view.name
                 )
             });
-            show(shared.output, &jobs, |jobs| jobs_table(jobs) + &off.collect::<String>());
+            show(globals.output, &jobs, |jobs| jobs_table(jobs) + &off.collect::<String>());
         }
-        Command::Show { job, group } => {
+        JobSubcommand::Show { job, group } => {
             let group = group.resolve(&client).await?;
-            let is_it = |it: &&JobView| it.group == group.as_str() && it.name == job.as_str();
+            let is_match =
+                |view: &&JobView| view.group == group.as_str() && view.name == job.as_str();
             let unknown = || {
                 CommandError::refused(format!(
                     "{group} has no job {job}; to list them: baton job list"
                 ))
             };
-            show(shared.output, jobs.iter().find(is_it).ok_or_else(unknown)?, job_in_words);
+            show(globals.output, jobs.iter().find(is_match).ok_or_else(unknown)?, format_job);
         }
     }
     Ok(Exit::Done)
@@ -89,7 +90,7 @@ fn jobs_table(jobs: &[JobView]) -> String {
     table(&["GROUP", "JOB", "SCHEDULE", "NEXT RUN", "LAST RUN", "STATE", "SERVER"], &rows)
 }
 
-fn job_in_words(job: &JobView) -> String {
+fn format_job(job: &JobView) -> String {
     let JobView { group, name, schedule, time_zone, next, runs, .. } = job;
     let next = next.as_ref().map_or("none", |next| &next.local);
     let mut text = format!("{name} of {group}: {schedule} ({time_zone}); next run: {next}");
@@ -97,10 +98,16 @@ fn job_in_words(job: &JobView) -> String {
         return text;
     }
     let row = |run: &RunView| {
-        let after = run.ended_at.filter(|_| run.server.is_some());
-        let after = after.map(|at| format!("{} s", at.0.saturating_sub(run.due.at.0)));
+        let duration = run.ended_at.filter(|_| run.server.is_some());
+        let duration = duration.map(|at| format!("{} s", at.0.saturating_sub(run.due.at.0)));
         let (server, version) = (or_dash(run.server.as_ref()), or_dash(run.version.as_ref()));
-        vec![run.due.local.clone(), run.state.to_string(), server, version, or_dash(after.as_ref())]
+        vec![
+            run.due.local.clone(),
+            run.state.to_string(),
+            server,
+            version,
+            or_dash(duration.as_ref()),
+        ]
     };
     let rows: Vec<_> = runs.iter().map(row).collect();
     text += &format!("\n{}", table(&["DUE", "STATE", "SERVER", "VERSION", "ENDED AFTER"], &rows));

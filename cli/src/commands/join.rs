@@ -14,9 +14,9 @@ use baton_mesh::trust::token::JoinToken;
 use baton_node::join::{self, JoinError};
 use serde::Serialize;
 
-use crate::laptop::relay::{Feed, Relay};
-use crate::options::shared::Shared;
-use crate::terminal::output::{show, tell_line};
+use crate::laptop::relay::{RelayInput, RelayedCommand};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{eprint_line, show};
 
 /// Join a mesh with a token.
 ///
@@ -47,17 +47,17 @@ pub struct Arguments {
 
 impl Arguments {
     /// Returns the command of a laptop. A token among its words goes as input instead, which `sudo` does not log.
-    pub fn relay(&self, feed: Feed) -> Result<Relay, CommandError> {
-        let relay = Relay::typed()?;
+    pub fn relay(&self, feed: RelayInput) -> Result<RelayedCommand, CommandError> {
+        let relay = RelayedCommand::from_command_line()?;
         Ok(match &self.token {
-            Some(token) => relay.without(token).with_input(Feed::Text(token.clone())),
+            Some(token) => relay.without_arg(token).with_input(RelayInput::Text(token.clone())),
             None => relay.with_input(feed),
         })
     }
 }
 
 #[derive(Serialize)]
-struct Joined {
+struct JoinResult {
     mesh: String,
     node: String,
     /// Name of the node in the mesh, once it is a member.
@@ -65,32 +65,32 @@ struct Joined {
 }
 
 /// Stores the token. If the daemon could be started, waits until the mesh has admitted this node.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let token = read_token(&arguments)?;
     let granted = token.verified_grant().map_err(CommandError::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted };
-    crate::package::install_if_missing(shared)?;
-    let is_out = arguments.instead_of == Some(token.mesh)
-        && shared.client().status().await.is_ok_and(|it| it.node.is_none() || it.has_left);
-    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || is_out) {
-        leave(shared, old)?;
+    crate::package::install_if_missing(globals)?;
+    let must_rejoin = arguments.instead_of == Some(token.mesh)
+        && globals.client().status().await.is_ok_and(|it| it.node.is_none() || it.has_left);
+    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || must_rejoin) {
+        leave(globals, old)?;
     }
-    let mesh = join::join(&shared.data_dir, &token, role).map_err(|error| match error {
+    let mesh = join::join(&globals.data_dir, &token, role).map_err(|error| match error {
         JoinError::AlreadyMember(_) | JoinError::Token(_) => CommandError::refused(error),
         _ => CommandError::error(error),
     })?;
-    let started = daemon::restart(&shared.context())?;
+    let started = daemon::restart(&globals.client_context())?;
     let name = if started {
-        Some(await_admission(shared, token.mesh, arguments.no_retry).await?)
+        Some(await_admission(globals, token.mesh, arguments.no_retry).await?)
     } else {
         None
     };
     let (mesh, node) = (mesh.name.to_string(), mesh.certificate.node.to_string());
-    show(shared.output, &Joined { mesh, node, name }, |it| match &it.name {
-        Some(name) => format!("{name} is a member of mesh {}", it.mesh),
+    show(globals.output, &JoinResult { mesh, node, name }, |result| match &result.name {
+        Some(name) => format!("{name} is a member of mesh {}", result.mesh),
         None => format!(
             "ready to join {}. Next, start the daemon: {}",
-            it.mesh,
+            result.mesh,
             daemon::MANUAL_START_HINT
         ),
     });
@@ -99,18 +99,18 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
 
 /// Waits until this server is a member, and returns its name.
 async fn await_admission(
-    shared: &Shared,
+    globals: &GlobalOptions,
     mesh: MeshId,
     no_retry: bool,
 ) -> Result<String, CommandError> {
-    let admitted = daemon::await_admission(&shared.context()).await;
+    let admitted = daemon::await_admission(&globals.client_context()).await;
     if admitted.is_err()
         && no_retry
-        && let Ok(status) = shared.client().status().await
+        && let Ok(status) = globals.client().status().await
         && status.node.is_none()
         && status.refused.is_some()
     {
-        leave(shared, mesh)?;
+        leave(globals, mesh)?;
         return Err(CommandError::error(format!(
             "{}\nThe daemon is stopped",
             status.describe_pending_join()
@@ -120,18 +120,18 @@ async fn await_admission(
 }
 
 /// Leaves the mesh `old`, if this server is in it.
-fn leave(shared: &Shared, old: MeshId) -> Result<(), CommandError> {
-    if MeshFile::read_mesh_id(&shared.data_dir).map_err(CommandError::error)? != Some(old) {
+fn leave(globals: &GlobalOptions, old: MeshId) -> Result<(), CommandError> {
+    if MeshFile::read_mesh_id(&globals.data_dir).map_err(CommandError::error)? != Some(old) {
         return Ok(());
     }
-    daemon::stop(&shared.context())?;
-    let store = Store::open(&shared.data_dir).map_err(daemon::explain_store_error)?;
+    daemon::stop(&globals.client_context())?;
+    let store = Store::open(&globals.data_dir).map_err(daemon::explain_store_error)?;
     import::leave(&store, old).map(drop).map_err(CommandError::error)
 }
 
 fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
     if let Some(token) = &arguments.token {
-        tell_line(
+        eprint_line(
             "warning: other users of this machine can see a token in arguments: use standard input or --token-file",
         );
         return token.parse().map_err(CommandError::refused);
@@ -146,7 +146,7 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, CommandError> {
             if io::stdin().is_terminal() {
                 eprintln!("Token from baton token:");
             }
-            crate::options::value::first_line_of_input()
+            crate::options::value::read_stdin_line()
                 .map_err(|error| failed("standard input", error))?
         }
     };

@@ -19,13 +19,15 @@ use baton_mesh::trust::credential::{
 use baton_provision::admission::{credential, token};
 use serde_json::json;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, listed, short_id, show, table, tell_line, yes};
+use crate::terminal::output::{
+    eprint_line, print_done, scope_cell, short_id, show, table, yes_or_no,
+};
 
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum KeySubcommand {
     /// Make a key that may sign releases or manage groups, and print it.
     ///
     /// Give the printed text to a CI system as the secret BATON_KEY, for `baton --remote HOST deploy` or `baton release sign`, or to another
@@ -93,16 +95,16 @@ pub enum Command {
 }
 
 /// Runs a command about signing keys.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: KeySubcommand) -> CommandResult {
     match command {
-        Command::New { services, all_services: false, deployments, .. }
+        KeySubcommand::New { services, all_services: false, deployments, .. }
             if services.is_empty() && !deployments.is_empty() =>
         {
             Err(CommandError::refused(
                 "--deploy needs the service that the key may deploy: add --service SERVICE",
             ))
         }
-        Command::New {
+        KeySubcommand::New {
             name,
             services,
             all_services,
@@ -121,20 +123,23 @@ pub async fn run(shared: &Shared, command: Command) -> CommandResult {
             ];
             let permissions = match deployments.is_empty() {
                 true => BTreeSet::new(),
-                false => permissions(shared, named.into_iter().flatten().collect_set()).await?,
+                false => {
+                    deploy_permissions(globals, named.into_iter().flatten().collect_set()).await?
+                }
             };
-            warn_of_unknown_groups(shared, deployments.iter().chain(&groups).collect_set()).await?;
+            warn_of_unknown_groups(globals, deployments.iter().chain(&groups).collect_set())
+                .await?;
             let rights = Rights {
                 services: scope(services, all_services),
                 deployments: scope(deployments, false),
                 groups: scope(groups, all_groups),
                 permissions,
             };
-            create(shared, name, rights, ttl).await
+            create(globals, name, rights, ttl).await
         }
-        Command::List => list(shared).await,
-        Command::Remove { key } => revoke(shared, &key).await,
-        Command::Use => store(shared).await,
+        KeySubcommand::List => list(globals).await,
+        KeySubcommand::Remove { key } => revoke(globals, &key).await,
+        KeySubcommand::Use => store(globals).await,
     }
 }
 
@@ -144,16 +149,16 @@ fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
 
 /// Warns of each group that the mesh lacks. That is no error, because a key may be made before its group.
 async fn warn_of_unknown_groups(
-    shared: &Shared,
+    globals: &GlobalOptions,
     named: BTreeSet<&GroupName>,
 ) -> Result<(), CommandError> {
     if named.is_empty() {
         return Ok(());
     }
-    let known = shared.client().status().await?.groups;
+    let known = globals.client().status().await?.groups;
     for name in named {
         if known.iter().all(|group| group.name != name.as_str()) {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: the mesh has no group {name} yet, and the rights of a key cannot be changed. Check the name: baton status"
             ));
         }
@@ -162,15 +167,15 @@ async fn warn_of_unknown_groups(
 }
 
 /// Returns the permissions of a new key that deploys: the `named` ones, and that of each such key.
-async fn permissions(
-    shared: &Shared,
+async fn deploy_permissions(
+    globals: &GlobalOptions,
     mut named: BTreeSet<Permission>,
 ) -> Result<BTreeSet<Permission>, CommandError> {
-    let level = shared.client().status().await?.level;
+    let level = globals.client().status().await?.level;
     if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
         named.extend([Permission::Build, Permission::Rollback]);
         if named.contains(&Permission::Dockerfile) {
-            tell_line(
+            eprint_line(
                 "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
                  groups, and a fault of the engine can give it that server. To keep builds away from the service: baton group create GROUP --builder SERVER",
             );
@@ -180,7 +185,7 @@ async fn permissions(
             "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: baton level raise"
         )));
     } else {
-        tell_line(
+        eprint_line(
             "warning: this key can only deploy. One that is made after baton level raise can also let a server build, and roll back",
         );
     }
@@ -188,30 +193,33 @@ async fn permissions(
 }
 
 async fn create(
-    shared: &Shared,
+    globals: &GlobalOptions,
     name: KeyName,
     rights: Rights,
     ttl: Option<Duration>,
 ) -> CommandResult {
     let expires = ttl.map(|ttl| UnixTime(unix_time().saturating_add(ttl).as_secs()));
-    let text = credential::issue(&shared.context(), name, rights, expires).await?.to_secret_text();
-    show(shared.output, &json!({ "key": text }), |_| text.clone());
+    let text =
+        credential::issue(&globals.client_context(), name, rights, expires).await?.to_secret_text();
+    show(globals.output, &json!({ "key": text }), |_| text.clone());
     Ok(Exit::Done)
 }
 
-async fn list(shared: &Shared) -> CommandResult {
-    let credentials = shared.client().credentials().await?;
-    show(shared.output, &credentials, |credentials| {
-        let row = |it: &CredentialView| {
+async fn list(globals: &GlobalOptions) -> CommandResult {
+    let credentials = globals.client().credentials().await?;
+    show(globals.output, &credentials, |credentials| {
+        let row = |credential: &CredentialView| {
             vec![
-                it.name.clone(),
-                short_id(&it.key),
-                listed(it.services.as_ref()),
-                listed(Some(&it.deployments)),
-                listed(it.groups.as_ref()),
-                it.expires.map_or_else(|| "never".to_owned(), format_local_time),
-                yes(it.is_revoked),
-                listed(Some(&Vec::from_iter(it.permissions.iter().map(ToString::to_string)))),
+                credential.name.clone(),
+                short_id(&credential.key),
+                scope_cell(credential.services.as_ref()),
+                scope_cell(Some(&credential.deployments)),
+                scope_cell(credential.groups.as_ref()),
+                credential.expires.map_or_else(|| "never".to_owned(), format_local_time),
+                yes_or_no(credential.is_revoked),
+                scope_cell(Some(&Vec::from_iter(
+                    credential.permissions.iter().map(ToString::to_string),
+                ))),
             ]
         };
         let rows: Vec<_> = credentials.iter().map(row).collect();
@@ -232,24 +240,26 @@ async fn list(shared: &Shared) -> CommandResult {
     Ok(Exit::Done)
 }
 
-async fn revoke(shared: &Shared, which: &str) -> CommandResult {
-    let root = token::mesh_key(&shared.context())?;
-    let all = shared.client().credentials().await?;
-    let is_meant = |it: &&CredentialView| {
-        !it.is_revoked && (it.name == which || (which.len() >= 4 && it.key.starts_with(which)))
+async fn revoke(globals: &GlobalOptions, name_or_id: &str) -> CommandResult {
+    let root = token::mesh_key(&globals.client_context())?;
+    let all = globals.client().credentials().await?;
+    let is_match = |credential: &&CredentialView| {
+        !credential.is_revoked
+            && (credential.name == name_or_id
+                || (name_or_id.len() >= 4 && credential.key.starts_with(name_or_id)))
     };
-    let found: Vec<_> = all.iter().filter(is_meant).collect();
+    let found: Vec<_> = all.iter().filter(is_match).collect();
     let view = match found.as_slice() {
         [one] => *one,
         [] => {
-            let text = format!("there is no key {which} with rights; see baton key list");
+            let text = format!("there is no key {name_or_id} with rights; see baton key list");
             return Err(CommandError::refused(text));
         }
         several => {
             let ids = several.iter().map(|it| short_id(&it.key));
             let ids = ids.collect::<Vec<String>>().join(", ");
             return Err(CommandError::refused(format!(
-                "several keys are called {which}: name one by its id ({ids})"
+                "several keys are called {name_or_id}: name one by its id ({ids})"
             )));
         }
     };
@@ -262,27 +272,27 @@ async fn revoke(shared: &Shared, which: &str) -> CommandResult {
         rights: Rights::all(),
     };
     credential::announce(
-        &shared.context(),
+        &globals.client_context(),
         SignedCredential::issue(&root, &credential.revocation()),
     )
     .await?;
-    let words = format!(
+    let message = format!(
         "the key {} is revoked. Its commands are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
          present release. To make a release valid again: baton release seed DIRECTORY --version VERSION",
         view.name
     );
-    done(shared.output, json!({"key": view.key, "is_revoked": true}), &words);
+    print_done(globals.output, json!({"key": view.key, "is_revoked": true}), &message);
     Ok(Exit::Done)
 }
 
 /// Stores the key from standard input, so that it appears in no list of processes and no shell history.
-async fn store(shared: &Shared) -> CommandResult {
-    let (dir, mesh) = (&shared.data_dir, keys::local_mesh(&shared.context())?);
+async fn store(globals: &GlobalOptions) -> CommandResult {
+    let (dir, mesh) = (&globals.data_dir, keys::local_mesh(&globals.client_context())?);
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }
     let text = baton_files::file::read_secret(std::io::stdin())
-        .map_err(|it| CommandError::refused(format!("standard input: {it}")))?;
+        .map_err(|error| CommandError::refused(format!("standard input: {error}")))?;
     let signer: Signer = text.parse().map_err(CommandError::refused)?;
     if signer.credential().mesh != mesh.mesh {
         return Err(CommandError::refused(format!(
@@ -291,14 +301,14 @@ async fn store(shared: &Shared) -> CommandResult {
         )));
     }
     keys::store_signer(dir, &signer).map_err(CommandError::refused)?;
-    let next = match daemon::restart(&shared.context())? {
-        true => daemon::await_admission(&shared.context()).await.map(|_| "")?,
+    let next = match daemon::restart(&globals.client_context())? {
+        true => daemon::await_admission(&globals.client_context()).await.map(|_| "")?,
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();
-    let words = baton_api::with_current_names(format!(
+    let message = baton_api::with_current_names(format!(
         "this server signs {rights} with the key {name}{next}"
     ));
-    done(shared.output, json!({"key": name}), &words);
+    print_done(globals.output, json!({"key": name}), &message);
     Ok(Exit::Done)
 }

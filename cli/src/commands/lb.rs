@@ -9,19 +9,19 @@ use baton_balancer::haproxy_config::{
 use baton_balancer::nginx;
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::terminal::output::{done, print_line};
+use crate::terminal::output::{print_done, print_line};
 
 /// Supported load balancers.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum LbSubcommand {
     /// Print a group's backend for HAProxy, or write it into HAProxy's configuration.
     ///
     /// Run it on the machine of the balancer:
     ///
     ///   baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
-    Haproxy(Arguments),
+    Haproxy(HaproxyArguments),
     /// Give a group's servers to nginx, or show how that would change its files.
     ///
     /// Run it on the machine of the balancer. From then on, the node there drains servers, gives canaries their share, and counts
@@ -52,7 +52,7 @@ pub struct NginxArguments {
 
 /// Arguments of `baton lb haproxy`.
 #[derive(Debug, clap::Args)]
-pub struct Arguments {
+pub struct HaproxyArguments {
     #[command(flatten)]
     group: GroupOption,
     /// Name of the backend [default: the backend that has the group's servers, or else the name of the group].
@@ -82,47 +82,52 @@ pub struct Arguments {
 }
 
 /// Prints, compares or applies the configuration.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: LbSubcommand) -> CommandResult {
     match command {
-        Command::Haproxy(arguments) => for_haproxy(shared, arguments).await,
-        Command::Nginx(arguments) => for_nginx(shared, arguments).await,
+        LbSubcommand::Haproxy(arguments) => run_haproxy(globals, arguments).await,
+        LbSubcommand::Nginx(arguments) => run_nginx(globals, arguments).await,
     }
 }
 
-async fn for_nginx(
-    shared: &Shared,
+async fn run_nginx(
+    globals: &GlobalOptions,
     NginxArguments { group, upstream, no_cookie, sites, apply }: NginxArguments,
 ) -> CommandResult {
     let request = nginx::NginxRequest {
-        group: group.resolve(&shared.client()).await?,
+        group: group.resolve(&globals.client()).await?,
         upstream,
         no_cookie,
         edits_sites: sites,
     };
     match apply {
-        true => show(shared, nginx::apply(&shared.context(), &request).await?),
-        false => print_line(&nginx::diff(&shared.context(), &request).await?),
+        true => print_result(globals, nginx::apply(&globals.client_context(), &request).await?),
+        false => print_line(&nginx::diff(&globals.client_context(), &request).await?),
     }
     Ok(Exit::Done)
 }
 
-fn show(
-    shared: &Shared,
+fn print_result(
+    globals: &GlobalOptions,
     BalancerApplyReport { backend, changed, used, warnings, message: words }: BalancerApplyReport,
 ) {
     let result =
         json!({"backend": backend, "changed": changed, "used": used, "warnings": warnings});
-    done(shared.output, result, &words);
+    print_done(globals.output, result, &words);
 }
 
-async fn for_haproxy(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let Arguments { group, backend, httpchk, http2, no_cookie, diff, apply, reload } = arguments;
-    let group = group.resolve(&shared.client()).await?;
+async fn run_haproxy(globals: &GlobalOptions, arguments: HaproxyArguments) -> CommandResult {
+    let HaproxyArguments { group, backend, httpchk, http2, no_cookie, diff, apply, reload } =
+        arguments;
+    let group = group.resolve(&globals.client()).await?;
     let reload = apply.is_some().then_some(reload);
-    let (context, request) =
-        (shared.context(), HaProxyRequest { group, backend, httpchk, http2, no_cookie, reload });
+    let (context, request) = (
+        globals.client_context(),
+        HaProxyRequest { group, backend, httpchk, http2, no_cookie, reload },
+    );
     match (apply, diff) {
-        (Some(file), _) => show(shared, haproxy_config::apply(&context, &request, &file).await?),
+        (Some(file), _) => {
+            print_result(globals, haproxy_config::apply(&context, &request, &file).await?)
+        }
         (None, Some(file)) => print_line(&haproxy_config::diff(&context, &request, &file).await?),
         (None, None) => print_line(&haproxy_config::render_backend(&context, &request).await?),
     }

@@ -11,16 +11,16 @@ use baton_provision::admission::token;
 use baton_rollout::cluster::maintenance::WorkState;
 use serde_json::json;
 
-use crate::maintenance::permit::{await_permit, report_surely};
-use crate::maintenance::{Work, request};
-use crate::options::shared::Shared;
+use crate::maintenance::permit::{await_permit, report_with_retry};
+use crate::maintenance::{MaintenanceWork, request};
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::done;
+use crate::terminal::output::print_done;
 use crate::terminal::signals::Signals;
-use crate::views::data::left_on;
+use crate::views::leftover_data::warning;
 
 /// Words by which every status names the maintenance.
-const WORK: &str = "leaves the mesh";
+const MAINTENANCE_REASON: &str = "leaves the mesh";
 
 /// Attempts to get the order into the log. A leader that leaves is replaced first, which can outlast one.
 const ATTEMPTS_MAX: usize = 3;
@@ -39,16 +39,16 @@ pub struct Arguments {
 }
 
 /// Takes this server out of the mesh.
-pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> CommandResult {
-    let client = shared.client();
+pub async fn run(globals: &GlobalOptions, Arguments { timeout }: Arguments) -> CommandResult {
+    let client = globals.client();
     let status = client.status().await?;
     let server =
         status.node.clone().ok_or_else(|| CommandError::refused(status.describe_pending_join()))?;
-    if token::can_issue(&shared.context()) {
+    if token::can_issue(&globals.client_context()) {
         return Err(CommandError::refused(format!(
             "{server} has the mesh's key, without which nobody can make a token or a signing key. Move {} to the data directory of \
              a server that stays, and repeat this command",
-            shared.data_dir.join("root.key").display()
+            globals.data_dir.join("root.key").display()
         )));
     }
     if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
@@ -58,12 +58,16 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> CommandRe
     }
     let mut signals = Signals::catch()?;
     // An earlier command may have been killed.
-    let earlier = status.maintenance.iter().find(|it| it.node == server && it.work == WORK);
+    let earlier =
+        status.maintenance.iter().find(|it| it.node == server && it.work == MAINTENANCE_REASON);
     let id = match earlier {
         Some(maintenance) => maintenance.id,
-        None => request(&client, None, Work::Described(WORK.to_owned())).await?,
+        None => {
+            request(&client, None, MaintenanceWork::Described(MAINTENANCE_REASON.to_owned()))
+                .await?
+        }
     };
-    await_permit(shared, &mut signals, (&server, id), "the server stays", timeout).await?;
+    await_permit(globals, &mut signals, (&server, id), "the server stays", timeout).await?;
     let data = client.server_data(&server).await;
     let mut left = client.leave(&AdminRequest { person: user_name() }).await;
     for _ in 1..ATTEMPTS_MAX {
@@ -72,26 +76,26 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> CommandRe
         }
     }
     if let Err(failed) = left {
-        report_surely(shared, id, WorkState::Returned, &server).await?;
+        report_with_retry(globals, id, WorkState::Returned, &server).await?;
         return Err(CommandError {
             message: format!("{server} has not left: {}", failed.message),
             ..failed
         });
     }
-    let rest = match &data {
+    let advice = match &data {
         Ok(data) if data.places.is_empty() && data.has_answered => ". Its machine can be deleted".to_owned(),
-        Ok(data) if !data.places.is_empty() => left_on(&server, data).unwrap_or_default(),
+        Ok(data) if !data.places.is_empty() => warning(&server, data).unwrap_or_default(),
         _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
     };
-    let key = keys::local_signer(&shared.context()).ok().flatten().map(|it| {
-        format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", it.credential().key)
+    let key = keys::local_signer(&globals.client_context()).ok().flatten().map(|signer| {
+        format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", signer.credential().key)
     });
-    let rest = rest + &key.unwrap_or_default();
-    let places = data.map(|it| it.places).unwrap_or_default();
-    done(
-        shared.output,
-        json!({"left": server, "data": places}),
-        &format!("{server} has left the mesh, and gets no users{rest}"),
+    let advice = advice + &key.unwrap_or_default();
+    let paths = data.map(|it| it.places).unwrap_or_default();
+    print_done(
+        globals.output,
+        json!({"left": server, "data": paths}),
+        &format!("{server} has left the mesh, and gets no users{advice}"),
     );
     Ok(Exit::Done)
 }

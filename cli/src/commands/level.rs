@@ -6,7 +6,7 @@ use baton_api::request::AdminRequest;
 use baton_api::view::LevelView;
 use baton_base::level::Level;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::terminal::output::{print_line, show};
 
 /// Show or raise the level of the mesh: the formats and rules that all of its servers use.
@@ -18,11 +18,11 @@ use crate::terminal::output::{print_line, show};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<LevelSubcommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum LevelSubcommand {
     /// Show the level, and when it will rise. `baton level` alone does the same.
     Show,
     /// Raise the level to that of this server's daemon. This cannot be undone: older daemons are refused from then on.
@@ -32,24 +32,24 @@ pub enum Command {
     Highest,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     match arguments.command {
-        None | Some(Command::Show) => {}
-        Some(Command::Raise) => {
-            present(shared).await?;
-            shared.client().raise_level(&AdminRequest { person: user_name() }).await?;
+        None | Some(LevelSubcommand::Show) => {}
+        Some(LevelSubcommand::Raise) => {
+            current_level(globals).await?;
+            globals.client().raise_level(&AdminRequest { person: user_name() }).await?;
         }
-        Some(Command::Highest) => {
+        Some(LevelSubcommand::Highest) => {
             print_line(&Level::HIGHEST.to_string());
             return Ok(Exit::Done);
         }
     }
-    show(shared.output, &present(shared).await?, in_words);
+    show(globals.output, &current_level(globals).await?, format_level);
     Ok(Exit::Done)
 }
 
-async fn present(shared: &Shared) -> Result<LevelView, CommandError> {
-    let level = shared.client().status().await?.level;
+async fn current_level(globals: &GlobalOptions) -> Result<LevelView, CommandError> {
+    let level = globals.client().status().await?.level;
     level.ok_or_else(|| {
         CommandError::refused(
             "the daemon of this server is older than this command: baton upgrade FILE",
@@ -57,7 +57,7 @@ async fn present(shared: &Shared) -> Result<LevelView, CommandError> {
     })
 }
 
-fn in_words(level: &LevelView) -> String {
+fn format_level(level: &LevelView) -> String {
     let highest =
         || format!("the mesh is at level {}, the highest that this baton has", level.mesh);
     let lines = std::iter::once(level.describe_next_raise().unwrap_or_else(highest))

@@ -8,9 +8,9 @@ use baton_host::daemon;
 use baton_node::restore::MeshRestoreError;
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::node_config::load_config;
-use crate::options::shared::Shared;
-use crate::terminal::output::done;
+use crate::terminal::output::print_done;
 
 /// Convert the data directory of the first format, which the daemon has asked for.
 ///
@@ -29,8 +29,8 @@ pub struct Arguments {
     as_is: bool,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let config = load_config(shared, arguments.config, |_| None)?;
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let config = load_config(globals, arguments.config, |_| None)?;
     let migrated =
         migrate(&config.data_dir, &config.run_dir, arguments.as_is).await.map_err(|error| {
             match error {
@@ -41,36 +41,36 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         })?;
     let Some(MigrationSummary { mesh, is_founder, stopped, lost_commands, old_files }) = migrated
     else {
-        let words = format!("{} has the present format already", config.data_dir.display());
-        done(shared.output, json!({"migrated": false}), &words);
+        let message = format!("{} has the present format already", config.data_dir.display());
+        print_done(globals.output, json!({"migrated": false}), &message);
         return Ok(Exit::Done);
     };
-    let mut left = vec!["join tokens: make new ones with baton token".to_owned()];
-    left.extend((!is_founder).then(|| {
+    let mut not_carried_over = vec!["join tokens: make new ones with baton token".to_owned()];
+    not_carried_over.extend((!is_founder).then(|| {
         "the right of this server to manage groups: baton key new NAME --all-groups on the founder, and baton key use here"
             .to_owned()
     }));
-    left.extend(
+    not_carried_over.extend(
         (!stopped.is_empty()).then(|| {
             format!("the processes of {}: the daemon starts them anew", stopped.join(", "))
         }),
     );
-    left.extend(
+    not_carried_over.extend(
         (lost_commands > 0).then(|| format!("the last {lost_commands} commands of the log")),
     );
     let next = match is_founder {
         true => "and then migrate the other servers, one at a time",
         false => "which finds the mesh once the founder is migrated",
     };
-    let words = format!(
+    let message = format!(
         "this server of {mesh} is migrated, and its old files are in {}\nNot carried over:\n  {}\nNext, start the daemon, {next}",
         old_files.display(),
-        left.join("\n  ")
+        not_carried_over.join("\n  ")
     );
-    done(
-        shared.output,
-        json!({"migrated": true, "old_files": old_files, "not_carried_over": left}),
-        &words,
+    print_done(
+        globals.output,
+        json!({"migrated": true, "old_files": old_files, "not_carried_over": not_carried_over}),
+        &message,
     );
     Ok(Exit::Done)
 }

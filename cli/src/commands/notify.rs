@@ -5,7 +5,7 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::monitoring::NotificationTestResult;
 use baton_api::request::AdminRequest;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::terminal::output::show;
 
 /// Send a test message to each destination of notifications on this server.
@@ -18,10 +18,10 @@ use crate::terminal::output::show;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared) -> CommandResult {
+pub async fn run(globals: &GlobalOptions) -> CommandResult {
     let request = AdminRequest { person: user_name() };
-    let trials = shared.client().try_notifications(&request).await?;
-    if trials.is_empty() {
+    let results = globals.client().try_notifications(&request).await?;
+    if results.is_empty() {
         return Err(CommandError::refused(
             "this server has no destination: add [notifications.NAME] to /etc/baton/node.toml (see baton config \
              example node.toml), then: baton config reload",
@@ -32,6 +32,6 @@ pub async fn run(shared: &Shared) -> CommandResult {
         None => format!("{destination}: sent\n"),
         Some(error) => format!("{destination}: failed: {error}\n"),
     };
-    show(shared.output, &trials, |trials| trials.iter().map(line).collect());
-    Ok(if trials.iter().all(|it| it.error.is_none()) { Exit::Done } else { Exit::Error })
+    show(globals.output, &results, |results| results.iter().map(line).collect());
+    Ok(if results.iter().all(|it| it.error.is_none()) { Exit::Done } else { Exit::Error })
 }

@@ -3,8 +3,8 @@
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::{PermitView, PurposeView};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{or_dash, show, table, yes};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{or_dash, show, table, yes_or_no};
 
 /// List the open permits: which services may be down now.
 ///
@@ -23,16 +23,16 @@ enum Command {
     List,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let (None | Some(Command::List)) = arguments.command;
-    let permits = shared.client().permits().await?;
-    show(shared.output, &permits, |permits| {
-        let row = |it: &PermitView| {
+    let permits = globals.client().permits().await?;
+    show(globals.output, &permits, |permits| {
+        let row = |permit: &PermitView| {
             let dash = || "-".to_owned();
-            let (group, version, kind, state) = match &it.purpose {
+            let (group, version, kind, state) = match &permit.purpose {
                 PurposeView::Rollout { group, version, kind, is_switch } => {
                     let kind = if *is_switch { "switch".to_owned() } else { kind.to_string() };
-                    (group.clone(), version.clone(), kind, or_dash(it.failure.as_ref()))
+                    (group.clone(), version.clone(), kind, or_dash(permit.failure.as_ref()))
                 }
                 PurposeView::Task { group, version, task } => {
                     (group.clone(), version.clone(), format!("task {task}"), dash())
@@ -41,7 +41,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
                     (dash(), dash(), "maintenance".to_owned(), state.clone())
                 }
             };
-            vec![it.id.clone(), it.node.clone(), group, version, kind, yes(it.begun), state]
+            vec![
+                permit.id.clone(),
+                permit.node.clone(),
+                group,
+                version,
+                kind,
+                yes_or_no(permit.begun),
+                state,
+            ]
         };
         let rows: Vec<_> = permits.iter().map(row).collect();
         table(&["PERMIT", "NODE", "GROUP", "VERSION", "KIND", "BEGUN", "STATE"], &rows)

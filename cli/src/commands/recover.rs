@@ -17,17 +17,17 @@ use baton_mesh::trust::recovery;
 use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
-use crate::options::shared::Shared;
-use crate::terminal::output::done;
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::print_done;
 
 /// Time in which a mesh elects a new leader after one was lost, with a margin.
-const ELECTED_WITHIN: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time in which this server fetches the last changes from another one.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which the daemon's status is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Let this server take over from lost ones.
 ///
@@ -49,8 +49,8 @@ pub struct Arguments {
 }
 
 /// Stores the keys that the recovery key stands for, and restores the majority of the voters if necessary.
-pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
-    let dir = &shared.data_dir;
+pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResult {
+    let dir = &globals.data_dir;
     let node = keys::load_or_create(dir, KeyFile::Node).map_err(CommandError::error)?;
     let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(CommandError::error)?;
     let mesh = mesh.ok_or_else(|| {
@@ -62,22 +62,22 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
     let had_key = known.is_some();
     let root = match known {
         Some(root) => root,
-        None => store_keys(shared, &mesh)?,
+        None => store_keys(globals, &mesh)?,
     };
-    let mut facts = Vec::new();
+    let mut messages = Vec::new();
     if !had_key {
-        facts.push(match daemon::restart(&shared.context())? {
+        messages.push(match daemon::restart(&globals.client_context())? {
             true => "this server can make tokens and deploy releases".to_owned(),
             false => {
                 let text =
                     "this server can make tokens and deploy releases; restart the daemon now";
-                done(shared.output, json!({"mesh": mesh.name.to_string()}), text);
+                print_done(globals.output, json!({"mesh": mesh.name.to_string()}), text);
                 return Ok(Exit::Done);
             }
         });
-        daemon::await_admission(&shared.context()).await?;
+        daemon::await_admission(&globals.client_context()).await?;
     }
-    if let Some(leader) = leader(shared).await? {
+    if let Some(leader) = await_leader(globals).await? {
         if had_key && arguments.lost.is_empty() {
             let text = format!("{} has a leader, {leader}: there is nothing to recover", mesh.name);
             return Err(CommandError::refused(text));
@@ -89,84 +89,88 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
                 mesh.name, arguments.lost[0]
             )));
         }
-        let mut silent = shared.client().nodes().await?;
-        silent.retain(|it| !it.connected);
-        let lost = match silent.as_slice() {
+        let mut unreachable = globals.client().nodes().await?;
+        unreachable.retain(|it| !it.connected);
+        let lost = match unreachable.as_slice() {
             [only] => &only.name,
             _ => "LOST_SERVER",
         };
-        facts.push(format!("next: baton server replace {lost} USER@NEW_HOST"));
+        messages.push(format!("next: baton server replace {lost} USER@NEW_HOST"));
     } else {
-        let until = Instant::now() + CAUGHT_UP_WITHIN;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         // The server may first have to fetch the last changes from another one.
-        while let Err(failed) = take_over(shared, &root, arguments).await {
-            if failed.exit != Exit::Conflict || Instant::now() >= until {
+        while let Err(failed) = take_over(globals, &root, arguments).await {
+            if failed.exit != Exit::Conflict || Instant::now() >= deadline {
                 return Err(failed);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        facts.push(format!(
+        messages.push(format!(
             "{} goes on without {}. With one or two voters, the next loss stops the mesh again, so add new servers: \
              baton init {0} --with HOST\nIf baton has configured HAProxy, take the lost servers out on its machine: baton lb haproxy -g \
              GROUP --apply /etc/haproxy/haproxy.cfg",
             mesh.name,
-            names(&arguments.lost)
+            join_names(&arguments.lost)
         ));
     }
-    done(shared.output, json!({"mesh": mesh.name.to_string()}), &facts.join("\n"));
+    print_done(globals.output, json!({"mesh": mesh.name.to_string()}), &messages.join("\n"));
     Ok(Exit::Done)
 }
 
-fn names(nodes: &[NodeName]) -> String {
+fn join_names(nodes: &[NodeName]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
 /// Asks for the recovery key, and stores the keys that it stands for.
-fn store_keys(shared: &Shared, mesh: &MeshFile) -> Result<SecretKey, CommandError> {
-    let root = recovery::from_text(&recovery_key()?).map_err(CommandError::refused)?;
+fn store_keys(globals: &GlobalOptions, mesh: &MeshFile) -> Result<SecretKey, CommandError> {
+    let root = recovery::from_text(&read_recovery_key()?).map_err(CommandError::refused)?;
     if MeshId(root.public()) != mesh.mesh {
         let text = format!("this is the recovery key of another mesh than {}", mesh.name);
         return Err(CommandError::refused(text));
     }
     let key_name = "recovery".parse().map_err(CommandError::error)?;
-    keys::create_signer(&shared.data_dir, &root, key_name).map_err(CommandError::error)?;
-    keys::store(&shared.data_dir, KeyFile::Root, &root).map_err(CommandError::error)?;
+    keys::create_signer(&globals.data_dir, &root, key_name).map_err(CommandError::error)?;
+    keys::store(&globals.data_dir, KeyFile::Root, &root).map_err(CommandError::error)?;
     Ok(root)
 }
 
 /// Reads the key from standard input, so that it appears in no list of processes and no shell history.
-fn recovery_key() -> Result<String, CommandError> {
+fn read_recovery_key() -> Result<String, CommandError> {
     if std::io::stdin().is_terminal() {
         eprintln!("Recovery key (14 groups of four letters):");
     }
-    crate::options::value::first_line_of_input().map_err(CommandError::error)
+    crate::options::value::read_stdin_line().map_err(CommandError::error)
 }
 
 /// Returns the leader of the mesh, after the time for an election.
-async fn leader(shared: &Shared) -> Result<Option<String>, CommandError> {
-    let until = Instant::now() + ELECTED_WITHIN;
+async fn await_leader(globals: &GlobalOptions) -> Result<Option<String>, CommandError> {
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
     loop {
-        let status = shared.client().status().await?;
-        if status.leader.is_some() || Instant::now() >= until {
+        let status = globals.client().status().await?;
+        if status.leader.is_some() || Instant::now() >= deadline {
             return Ok(status.leader);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Makes this server the only voter of the mesh, without the lost servers.
 async fn take_over(
-    shared: &Shared,
+    globals: &GlobalOptions,
     root: &SecretKey,
     arguments: &Arguments,
 ) -> Result<(), CommandError> {
     let lost = &arguments.lost;
-    let client = shared.client();
+    let client = globals.client();
     let status = client.status().await?;
     let nodes = client.nodes().await?;
     let voters: Vec<_> = nodes.iter().filter(|it| it.votes).collect();
-    let names_all = voters.iter().all(|it| lost.iter().any(|name| name.as_str() == it.name));
-    if nodes.len() > FULL_MESH_MAX && !voters.iter().any(|it| it.id == status.id) && !names_all {
+    let all_voters_lost =
+        voters.iter().all(|voter| lost.iter().any(|name| name.as_str() == voter.name));
+    if nodes.len() > FULL_MESH_MAX
+        && !voters.iter().any(|it| it.id == status.id)
+        && !all_voters_lost
+    {
         let names: Vec<_> = voters.iter().map(|it| it.name.as_str()).collect();
         return Err(CommandError::refused(format!(
             "in a mesh of this size, only the voters know which of them are left: run this on one of {}. If all of them are lost, \
@@ -174,9 +178,9 @@ async fn take_over(
             names.join(", ")
         )));
     }
-    let silent: Vec<_> = voters.into_iter().filter(|it| !it.connected).collect();
+    let unreachable: Vec<_> = voters.into_iter().filter(|it| !it.connected).collect();
     if lost.is_empty() {
-        let names: Vec<_> = silent.iter().map(|it| it.name.clone()).collect();
+        let names: Vec<_> = unreachable.iter().map(|it| it.name.clone()).collect();
         let options: String = names.iter().map(|name| format!(" --off {name}")).collect();
         return Err(CommandError::refused(match names.as_slice() {
             [] => "all voters answer, but none leads: see baton doctor".to_owned(),
@@ -187,7 +191,7 @@ async fn take_over(
             ),
         }));
     }
-    let of_name = |name: &NodeName| {
+    let lost_node_id = |name: &NodeName| {
         let found = nodes.iter().find(|it| it.name == name.as_str());
         let found =
             found.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
@@ -198,7 +202,7 @@ async fn take_over(
         }
         found.id.parse().map_err(CommandError::error)
     };
-    let lost: BTreeSet<NodeId> = lost.iter().map(of_name).collect::<Result<_, _>>()?;
+    let lost: BTreeSet<NodeId> = lost.iter().map(lost_node_id).collect::<Result<_, _>>()?;
     // Two servers that take over at the same time must not begin at the same entry.
     let random = keys::random_seed().map_err(CommandError::error)?;
     let random = u64::from(u32::from_le_bytes([random[0], random[1], random[2], 0]));

@@ -9,24 +9,24 @@ use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_source::upload::cache::UploadCache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::options::shared::Shared;
-use crate::ssh::mesh::Step;
+use crate::options::global::GlobalOptions;
+use crate::ssh::steps::SetupStep;
 use crate::terminal::output::print_line;
 
 /// Silence after which an upload counts as lost. `sshd` may take hours to notice that.
-const SILENT_AT_MOST: Duration = Duration::from_secs(300);
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Size of a step of the setup. The largest has the units and the files of variables of a server.
 const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Input that fails after a long silence.
-struct Impatient(File);
+struct TimeoutReader(File);
 
-impl Read for Impatient {
+impl Read for TimeoutReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match poll(
             &mut [PollFd::new(&self.0, PollFlags::IN)],
-            Timespec::try_from(SILENT_AT_MOST).ok().as_ref(),
+            Timespec::try_from(UPLOAD_IDLE_TIMEOUT).ok().as_ref(),
         )? {
             0 => Err(io::ErrorKind::TimedOut.into()),
             _ => self.0.read(buffer),
@@ -41,7 +41,7 @@ pub fn receive() -> CommandResult {
         io::stdin().as_fd().try_clone_to_owned().map_err(CommandError::error)?,
     );
     let received = tokio::task::block_in_place(|| {
-        cache.receive(BufReader::new(Impatient(input.into())), io::stdout())
+        cache.receive(BufReader::new(TimeoutReader(input.into())), io::stdout())
     });
     received
         .map(|()| Exit::Done)
@@ -49,14 +49,14 @@ pub fn receive() -> CommandResult {
 }
 
 /// `baton setup-step`: takes the step in standard input, and prints its result.
-pub async fn setup_step(shared: &Shared) -> CommandResult {
+pub async fn setup_step(globals: &GlobalOptions) -> CommandResult {
     let mut json = Vec::new();
     io::stdin()
         .lock()
         .take(STEP_BYTES_MAX)
         .read_to_end(&mut json)
         .map_err(CommandError::refused)?;
-    let step: Step = serde_json::from_slice(&json).map_err(CommandError::refused)?;
-    print_line(&step.take(shared).await?.to_string());
+    let step: SetupStep = serde_json::from_slice(&json).map_err(CommandError::refused)?;
+    print_line(&step.execute(globals).await?.to_string());
     Ok(Exit::Done)
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use baton_api::exit::CommandResult;
 use baton_base::id::NodeName;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
 use crate::views::rollout::follow;
 
@@ -36,9 +36,9 @@ pub struct Arguments {
 }
 
 /// Requests the restart, and waits for its end.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let (context, group) =
-        (shared.context(), &arguments.group.resolve_own(&shared.client()).await?);
+        (globals.client_context(), &arguments.group.resolve_strict(&globals.client()).await?);
     let started = baton_deploy::restart(&context, group, arguments.node).await?;
-    follow(&context, shared.output, group, started, arguments.no_wait, arguments.timeout).await
+    follow(&context, globals.output, group, started, arguments.no_wait, arguments.timeout).await
 }

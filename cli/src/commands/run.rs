@@ -11,16 +11,17 @@ use baton_api::systemctl::escape_dollars;
 use baton_service::environment::ServiceEnvironment;
 
 use crate::laptop::Laptop;
-use crate::laptop::relay::{Feed, Relay};
+use crate::laptop::relay::{RelayInput, RelayedCommand};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::ssh::mesh::Mesh;
-use crate::ssh::{Remote, destination};
-use crate::terminal::signals::{Signals, unheard};
+use crate::ssh::steps::MeshHandle;
+use crate::ssh::{SshSession, parse_destination};
+use crate::terminal::signals::{Signals, output_closed};
 
 /// Passes the command on to a shell, which finds it in the directory of the release or in the search path. The shell stays,
 /// because systemd counts some signals as success.
-const SHELL: [&str; 4] = ["/bin/sh", "-c", r#"trap : INT QUIT; (exec "$@"); exit $?"#, "sh"];
+const SHELL_WRAPPER: [&str; 4] =
+    ["/bin/sh", "-c", r#"trap : INT QUIT; (exec "$@"); exit $?"#, "sh"];
 
 /// Run a command as a service would run: with its user, files, settings and secrets.
 ///
@@ -35,7 +36,7 @@ pub struct Arguments {
     #[command(flatten)]
     group: GroupOption,
     /// Run the command on this server, over ssh with your own keys.
-    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = destination)]
+    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = parse_destination)]
     on: Option<String>,
     /// In a container, start the command itself, and not the image's entry point with the command as its arguments.
     #[arg(long)]
@@ -56,30 +57,40 @@ impl Arguments {
 ///
 /// # Errors
 /// The command cannot be run.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, CommandError> {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCode, CommandError> {
     let Arguments { group, on, bypass_entrypoint, command } = arguments;
-    if let Some(laptop) = &shared.laptop {
+    if let Some(laptop) = &globals.laptop {
         let server = match on {
-            Some(host) => Arc::new(Remote::open(laptop.login_of(&host))?),
-            None => server_of(laptop, group.clone()).await?,
+            Some(host) => Arc::new(SshSession::open(laptop.login_for(&host))?),
+            None => connect_to_group(laptop, group.clone()).await?,
         };
-        return relayed(&server, group, bypass_entrypoint, command).await;
+        return run_on_server(&server, group, bypass_entrypoint, command).await;
     }
     if let Some(host) = on {
-        return relayed(&Remote::connect(host.as_str())?, group, bypass_entrypoint, command).await;
+        return run_on_server(
+            &SshSession::connect_unattended(host.as_str())?,
+            group,
+            bypass_entrypoint,
+            command,
+        )
+        .await;
     }
-    let group = group.resolve_own(&shared.client()).await?;
-    match shared.client().environment(&group).await? {
+    let group = group.resolve_strict(&globals.client()).await?;
+    match globals.client().environment(&group).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
-            run_in_unit(&unit, &settings, &[SHELL.map(OsString::from).into(), command].concat())
-                .await
+            run_in_unit(
+                &unit,
+                &settings,
+                &[SHELL_WRAPPER.map(OsString::from).into(), command].concat(),
+            )
+            .await
         }
         ServiceEnvironment::Container { unit, settings, client, image } => {
             let input = if has_terminal() { "-it" } else { "-i" };
             let bypass = bypass_entrypoint.then(|| "--entrypoint=".to_owned());
-            let words = client.into_iter().chain(bypass).chain([input.to_owned(), image]);
-            let words = words.map(OsString::from);
-            run_in_unit(&unit, &settings, &words.chain(command).collect::<Vec<_>>()).await
+            let args = client.into_iter().chain(bypass).chain([input.to_owned(), image]);
+            let args = args.map(OsString::from);
+            run_in_unit(&unit, &settings, &args.chain(command).collect::<Vec<_>>()).await
         }
         ServiceEnvironment::Shim { directory, mut variables, secrets_file } => {
             if let Some(file) = secrets_file {
@@ -87,23 +98,26 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Comm
                     .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))?;
                 variables.append(&mut serde_json::from_slice(&text).map_err(CommandError::error)?);
             }
-            let mut run = Command::new(SHELL[0]);
-            run.args(&SHELL[1..]).args(command).current_dir(directory).envs(variables);
+            let mut run = Command::new(SHELL_WRAPPER[0]);
+            run.args(&SHELL_WRAPPER[1..]).args(command).current_dir(directory).envs(variables);
             Err(cannot_run(&run.exec()))
         }
     }
 }
 
 /// Logs in to a server of the group: the one through which the laptop works, if that is in it.
-async fn server_of(laptop: &Laptop, group: GroupOption) -> Result<Arc<Remote>, CommandError> {
-    let entry = Arc::new(laptop.enter()?);
-    let mesh = Mesh::There(Arc::clone(&entry));
+async fn connect_to_group(
+    laptop: &Laptop,
+    group: GroupOption,
+) -> Result<Arc<SshSession>, CommandError> {
+    let entry = Arc::new(laptop.connect()?);
+    let mesh = MeshHandle::Ssh(Arc::clone(&entry));
     let (status, mut nodes) = (mesh.status().await?, mesh.nodes().await?);
-    let group = group.among(&status.groups)?;
+    let group = group.select(&status.groups)?;
     nodes.retain(|it| it.groups.iter().any(|name| name == group.as_str()));
     match nodes.iter().find(|it| it.connected).filter(|_| nodes.iter().all(|it| it.id != status.id))
     {
-        Some(other) => Remote::open(laptop.login_of(&other.name)).map(Arc::new),
+        Some(other) => SshSession::open(laptop.login_for(&other.name)).map(Arc::new),
         None => Ok(entry),
     }
 }
@@ -113,24 +127,24 @@ async fn run_in_unit(
     settings: &[String],
     command: &[OsString],
 ) -> Result<ExitCode, CommandError> {
-    let mut run = in_unit(unit, settings, command);
-    if has_terminal() { Err(cannot_run(&run.exec())) } else { follow(run, unit).await }
+    let mut run = systemd_run_command(unit, settings, command);
+    if has_terminal() { Err(cannot_run(&run.exec())) } else { supervise(run, unit).await }
 }
 
 /// Returns the call of `systemd-run` that runs a command in a unit of its own.
-fn in_unit(unit: &str, settings: &[String], command: &[OsString]) -> Command {
+fn systemd_run_command(unit: &str, settings: &[String], command: &[OsString]) -> Command {
     let mut run = Command::new("systemd-run");
     run.args(["--quiet", "--wait", "--collect", "--service-type=exec"]);
     run.arg(if has_terminal() { "--pty" } else { "--pipe" }).arg(format!("--unit={unit}"));
     settings.iter().for_each(|setting| _ = run.args(["-p", setting]));
-    let words = command.iter().map(|word| escape_dollars(&word.to_string_lossy()));
-    run.arg("--").args(words);
+    let args = command.iter().map(|word| escape_dollars(&word.to_string_lossy()));
+    run.arg("--").args(args);
     run
 }
 
 /// Waits for the end of a command without a terminal. Stops it if this process is interrupted, or if nobody reads its
 /// output any more, as after a lost connection.
-async fn follow(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
+async fn supervise(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
     let mut signals = Signals::catch()?;
     let mut running = tokio::process::Command::from(run)
         // Ctrl-C reaches only this process, which then stops the unit.
@@ -140,7 +154,7 @@ async fn follow(run: Command, unit: &str) -> Result<ExitCode, CommandError> {
     tokio::select! {
         ended = running.wait() => return ended.map(shell_exit_code).map_err(CommandError::error),
         _ = signals.next() => {}
-        () = unheard() => {}
+        () = output_closed() => {}
     }
     let stopped = tokio::process::Command::new("systemctl").args(["stop", unit]).status().await;
     stopped.map_err(CommandError::error)?;
@@ -152,19 +166,19 @@ fn cannot_run(error: &std::io::Error) -> CommandError {
 }
 
 /// Runs the command on another server, with the input of this process.
-async fn relayed(
-    server: &Remote,
+async fn run_on_server(
+    server: &SshSession,
     group: GroupOption,
     bypass_entrypoint: bool,
     command: Vec<OsString>,
 ) -> Result<ExitCode, CommandError> {
-    let words = ["run".to_owned()]
+    let args = ["run".to_owned()]
         .into_iter()
         .chain(group.group.map(|it| format!("--group={it}")))
         .chain(bypass_entrypoint.then(|| "--bypass-entrypoint".to_owned()))
         .chain(["--".to_owned()]);
-    Relay::new(words.map(OsString::from).chain(command))
-        .with_input(Feed::Own)
+    RelayedCommand::new(args.map(OsString::from).chain(command))
+        .with_input(RelayInput::Inherit)
         .status(server)
         .await
         .map(shell_exit_code)

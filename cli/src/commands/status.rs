@@ -17,35 +17,35 @@ use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
 use baton_rollout::monitor::problems::CONFIRM_DELAY;
 
-use crate::cli::advice::for_reader;
+use crate::cli::advice::adapt_to_user;
 use crate::laptop::relay;
-use crate::options::shared::Shared;
-use crate::terminal::output::{Format, in_one_line, or_dash, print_line, show};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{OutputFormat, or_dash, print_line, show, single_line};
 use crate::views::groups::groups_table;
 
 /// Number of servers in one state that are named. Further ones are counted.
-const NAMED_MAX: usize = 6;
+const LISTED_SERVERS_MAX: usize = 6;
 
-pub async fn run(shared: &Shared, check: bool) -> CommandResult {
-    let explain = |failed| with_config_error(shared, failed);
+pub async fn run(globals: &GlobalOptions, check: bool) -> CommandResult {
+    let explain = |failed| with_config_error(globals, failed);
     if check {
-        outwait_reloads(shared).await;
+        wait_out_transient_problems(globals).await;
     }
-    let status = match shared.output {
-        Format::Json => {
-            let mut status = shared.client().status().await.map_err(explain)?;
-            status.render_problems(relay::reader());
-            show(Format::Json, &status, |_| String::new());
+    let status = match globals.output {
+        OutputFormat::Json => {
+            let mut status = globals.client().status().await.map_err(explain)?;
+            status.render_problems(relay::shell_context());
+            show(OutputFormat::Json, &status, |_| String::new());
             status
         }
-        Format::Text => {
-            let mut overview = shared.client().overview().await.map_err(explain)?;
+        OutputFormat::Text => {
+            let mut overview = globals.client().overview().await.map_err(explain)?;
             let (unshared, deployers) = tokio::join!(
-                unshared(shared, &overview.status.groups),
-                crate::provision::deployers::notice(shared)
+                unshared_files_hints(globals, &overview.status.groups),
+                crate::provision::deployers::status_hint(globals)
             );
             overview.status.notices.extend(unshared.into_iter().chain(deployers));
-            print_line(&in_words(&overview));
+            print_line(&format_overview(&overview));
             overview.status
         }
     };
@@ -54,12 +54,12 @@ pub async fn run(shared: &Shared, check: bool) -> CommandResult {
 }
 
 /// Waits a moment for the end of problems that are all new: daemons miss each other while they take up a change.
-async fn outwait_reloads(shared: &Shared) {
+async fn wait_out_transient_problems(globals: &GlobalOptions) {
     let is_new = |problem: &Problem| {
         problem.since.is_none_or(|since| unix_time().as_secs().abs_diff(since) < CONFIRM_DELAY)
     };
     for _ in 0..CONFIRM_DELAY {
-        if shared
+        if globals
             .client()
             .status()
             .await
@@ -72,64 +72,65 @@ async fn outwait_reloads(shared: &Shared) {
 }
 
 /// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
-async fn unshared(shared: &Shared, groups: &[GroupView]) -> Vec<StatusMessage> {
-    let (client, mut asked) = (&shared.client(), Vec::new());
-    for group in groups.iter().filter(|it| it.members > 1 && !it.settings.separate_files) {
-        asked.push(async move {
+async fn unshared_files_hints(globals: &GlobalOptions, groups: &[GroupView]) -> Vec<StatusMessage> {
+    let (client, mut requests) = (&globals.client(), Vec::new());
+    for group in groups.iter().filter(|view| view.members > 1 && !view.settings.separate_files) {
+        requests.push(async move {
             let text =
                 format!("{}: {}", group.name, client.effects(&group.name).await.ok()?.unshared?);
             Some(StatusMessage { level: MessageLevel::Advice, text })
         });
     }
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Replaces the advice to start the daemon, if the daemon would refuse this machine's `node.toml`.
-fn with_config_error(shared: &Shared, failed: CommandError) -> CommandError {
-    let (socket, file) = (shared.socket_path(), Path::new(DEFAULT_CONFIG));
+fn with_config_error(globals: &GlobalOptions, failed: CommandError) -> CommandError {
+    let (socket, file) = (globals.socket_path(), Path::new(DEFAULT_CONFIG));
     // A user who cannot read the file or use the socket needs other advice.
     let is_down =
         UnixStream::connect(&socket).is_err_and(|it| it.kind() != ErrorKind::PermissionDenied);
     if !is_down || socket.parent() != Some(Path::new(DATA_DIR)) || File::open(file).is_err() {
         return failed;
     }
-    let Err(why) = Config::load(Some(file), |_| None, |_| None) else { return failed };
+    let Err(reason) = Config::load(Some(file), |_| None, |_| None) else { return failed };
     let message = format!(
-        "no baton node answers, and none can start with this configuration:\n{why}\nCorrect the file, and run: systemctl restart baton"
+        "no baton node answers, and none can start with this configuration:\n{reason}\nCorrect the file, and run: systemctl restart baton"
     );
     CommandError { message, ..failed }
 }
 
-fn in_words(overview: &Overview) -> String {
-    let it = &overview.status;
-    if it.node.is_none() {
-        return it.describe_pending_join();
+fn format_overview(overview: &Overview) -> String {
+    let status = &overview.status;
+    if status.node.is_none() {
+        return status.describe_pending_join();
     }
     let mesh = format!(
         "mesh     {}\nnode     {}\nmembers  {}, {} connected\nleader   {}\nvoters   {} ({})",
-        or_dash(it.mesh.as_ref()),
-        or_dash(it.node.as_ref()),
-        it.members,
-        it.connected,
-        it.leader.as_deref().unwrap_or("none"),
-        it.voters.join(", "),
-        it.describe_fault_tolerance(),
+        or_dash(status.mesh.as_ref()),
+        or_dash(status.node.as_ref()),
+        status.members,
+        status.connected,
+        status.leader.as_deref().unwrap_or("none"),
+        status.voters.join(", "),
+        status.describe_fault_tolerance(),
     );
-    let places: String = it.groups.iter().map(|group| places(overview, group)).collect();
-    let verdict = match it.messages_at(MessageLevel::Problem).next() {
-        None => format!("{} (to check everything anew: baton doctor)", it.headline()),
-        Some(_) => it.headline(),
+    let versions: String =
+        status.groups.iter().map(|group| format_versions(overview, group)).collect();
+    let verdict = match status.messages_at(MessageLevel::Problem).next() {
+        None => format!("{} (to check everything anew: baton doctor)", status.headline()),
+        Some(_) => status.headline(),
     };
-    let mut parts = vec![verdict, mesh, groups_table(&it.groups) + &places];
+    let mut parts = vec![verdict, mesh, groups_table(&status.groups) + &versions];
     // Problems come last, where the eye is after a long output.
     for (level, heading) in MessageLevel::HEADINGS.into_iter().rev() {
         let lines: String = match level {
-            MessageLevel::Problem if !it.problems.is_empty() => {
-                it.problems.iter().map(problem_lines).collect()
+            MessageLevel::Problem if !status.problems.is_empty() => {
+                status.problems.iter().map(format_problem).collect()
             }
-            _ => it
+            _ => status
                 .messages_at(level)
-                .map(|text| format!("\n  {}", in_one_line(&for_reader(text))))
+                .map(|text| format!("\n  {}", single_line(&adapt_to_user(text))))
                 .collect(),
         };
         parts.extend((!lines.is_empty()).then(|| format!("{heading}{lines}")));
@@ -138,24 +139,24 @@ fn in_words(overview: &Overview) -> String {
 }
 
 /// Returns a problem so that each command ends a line, and its age from a minute on.
-fn problem_lines(problem: &Problem) -> String {
+fn format_problem(problem: &Problem) -> String {
     let age = problem
         .since
         .map(|since| unix_time().as_secs().saturating_sub(since))
         .filter(|seconds| *seconds >= 60);
     let lines = problem
-        .lines(relay::reader())
+        .lines(relay::shell_context())
         .into_iter()
         .chain(age.map(|seconds| format!("First seen {} ago", format_duration(seconds))));
     format!(
         "\n  {}",
-        Vec::from_iter(lines.map(|line| in_one_line(&for_reader(&line)).into_owned()))
+        Vec::from_iter(lines.map(|line| single_line(&adapt_to_user(&line)).into_owned()))
             .join("\n    ")
     )
 }
 
 /// Says which servers of a group run which version, and since when.
-fn places(overview: &Overview, group: &GroupView) -> String {
+fn format_versions(overview: &Overview, group: &GroupView) -> String {
     let mut servers: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (server, service) in overview.members(&group.name) {
         let state = match (service.state, &service.version) {
@@ -167,8 +168,8 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         };
         servers.entry((service.state, state)).or_default().push(server.name.as_str());
     }
-    let place = |((_, state), names): ((_, String), Vec<&str>)| match names.len() {
-        ..=NAMED_MAX => format!("{state} {}", names.join(", ")),
+    let format_state = |((_, state), names): ((_, String), Vec<&str>)| match names.len() {
+        ..=LISTED_SERVERS_MAX => format!("{state} {}", names.join(", ")),
         count => format!("{state} {count} servers"),
     };
     let ended = group.last_rollout.as_ref().and_then(|it| it.ended_at).map(|at| {
@@ -180,7 +181,7 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         .as_ref()
         .filter(|_| group.maintenance().is_none())
         .and_then(|once| Some(format!("workers with once on {}", once.server.as_ref()?)));
-    let parts: Vec<_> = servers.into_iter().map(place).chain(once).chain(ended).collect();
+    let parts: Vec<_> = servers.into_iter().map(format_state).chain(once).chain(ended).collect();
     let traffic = group
         .traffic
         .iter()
@@ -188,7 +189,7 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         .map(ToString::to_string);
     let traffic = traffic
         .reduce(|a, b| format!("{a}; {b}"))
-        .map(|it| format!("\n{}, last minute: {it}", group.name));
+        .map(|text| format!("\n{}, last minute: {text}", group.name));
     if parts.is_empty() {
         String::new()
     } else {
@@ -201,23 +202,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::views::samples::{overview, two_servers};
+    use crate::views::fixtures::{overview, two_servers};
 
     #[test]
-    fn one_screen_says_what_runs_where_what_is_happening_and_what_is_wrong() {
-        let said = in_words(&two_servers());
-        assert!(said.starts_with("2 problems need you\n"), "{said}");
-        assert!(said.contains("while web1 is down") && said.contains("--witness"), "{said}");
+    fn status_shows_versions_activity_and_problems() {
+        let output = format_overview(&two_servers());
+        assert!(output.starts_with("2 problems need you\n"), "{output}");
+        assert!(output.contains("while web1 is down") && output.contains("--witness"), "{output}");
         let end = "\nweb: v1 on web1; down: web2\n\n\
                    Good to know\n  baton has no good answer from the site of web\n\n\
                    What is happening\n  web: this server follows main of shop; commit 1 waits until api runs it\n\n\
                    What needs you\n";
-        assert!(said.contains(end), "{said}");
-        assert!(said.ends_with("\n  web: web2 is out of service: refused\\u001b[2J"), "{said}");
+        assert!(output.contains(end), "{output}");
+        assert!(output.ends_with("\n  web: web2 is out of service: refused\\u001b[2J"), "{output}");
     }
 
     #[test]
-    fn a_node_outside_of_a_mesh_says_why_and_nothing_of_voters() {
+    fn node_outside_a_mesh_shows_only_why_it_is_not_a_member() {
         let status = json!({
             "mesh": null, "id": "x", "node": null, "members": 0, "connected": 1, "leader": null,
             "voters": [], "voters_to_spare": 0, "applied": 0, "groups": [],
@@ -225,7 +226,7 @@ mod tests {
             "unreachable": [{"address": "10.0.0.1:7400", "node": null, "reason": "timed out"}],
         });
         assert_eq!(
-            in_words(&overview(status, json!([]))),
+            format_overview(&overview(status, json!([]))),
             "not a member of a mesh yet\n\
              the mesh does not let this server join: the join token has expired\n\
              cannot reach 10.0.0.1:7400: timed out"

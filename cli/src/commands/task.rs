@@ -6,26 +6,26 @@ use baton_api::request::TaskRequest;
 use baton_base::id::TaskName;
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::terminal::output::done;
+use crate::terminal::output::print_done;
 
 /// Subcommands of `baton task`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum TaskSubcommand {
     /// Run the task again, and continue the rollout.
     ///
     ///   baton task again migrate -g web
-    Again(Which),
+    Again(TaskSelector),
     /// State that the work of the task is done, and continue the rollout.
     ///
     ///   baton task done migrate -g web
-    Done(Which),
+    Done(TaskSelector),
 }
 
 /// Selects a task of the rollout under way.
 #[derive(Debug, clap::Args)]
-pub struct Which {
+pub struct TaskSelector {
     /// Name of the task, as in `baton.toml`.
     task: TaskName,
     #[command(flatten)]
@@ -33,18 +33,18 @@ pub struct Which {
 }
 
 /// Settles a task.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
-    let (Which { task, group }, is_done) = match command {
-        Command::Again(which) => (which, false),
-        Command::Done(which) => (which, true),
+pub async fn run(globals: &GlobalOptions, command: TaskSubcommand) -> CommandResult {
+    let (TaskSelector { task, group }, is_done) = match command {
+        TaskSubcommand::Again(selector) => (selector, false),
+        TaskSubcommand::Done(selector) => (selector, true),
     };
-    let group = group.resolve(&shared.client()).await?;
+    let group = group.resolve(&globals.client()).await?;
     let request = TaskRequest { is_done, person: user_name() };
-    shared.client().settle_task(&group, &task, &request).await?;
+    globals.client().settle_task(&group, &task, &request).await?;
     let what = if is_done { "counts as done" } else { "runs again" };
-    let words = format!(
+    let message = format!(
         "the task {task} {what}, and the rollout continues. To wait for its end: baton rollout show -g {group} --wait"
     );
-    done(shared.output, json!({"task": task, "group": group, "is_done": is_done}), &words);
+    print_done(globals.output, json!({"task": task, "group": group, "is_done": is_done}), &message);
     Ok(Exit::Done)
 }

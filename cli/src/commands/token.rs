@@ -13,9 +13,9 @@ use baton_provision::admission::token::{self, JoinTokenOptions};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, listed, short_id, show, table};
+use crate::terminal::output::{print_done, scope_cell, short_id, show, table};
 
 /// Make a token with which other machines join, or list or withdraw tokens.
 ///
@@ -31,13 +31,13 @@ pub struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    new: Conditions,
+    new: TokenOptions,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Make a token, and print it. `baton token` alone does the same.
-    New(Conditions),
+    New(TokenOptions),
     /// List the tokens: what they allow, and how often each was used.
     List,
     /// Withdraw a token. Nobody can join with it from then on. Servers that have joined with it stay.
@@ -52,7 +52,7 @@ enum Command {
 
 /// Conditions of a new token.
 #[derive(Debug, clap::Args)]
-struct Conditions {
+struct TokenOptions {
     /// How many machines may join with the token.
     #[arg(long, default_value_t = 1)]
     uses: u32,
@@ -77,73 +77,73 @@ struct Conditions {
 }
 
 #[derive(Serialize)]
-struct Issued {
+struct IssuedToken {
     token: String,
 }
 
 /// Makes, lists or withdraws tokens.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     match arguments.command.unwrap_or(Command::New(arguments.new)) {
-        Command::New(conditions) => {
-            let Conditions { uses, ttl, witness, groups, balancers, addresses } = conditions;
+        Command::New(options) => {
+            let TokenOptions { uses, ttl, witness, groups, balancers, addresses } = options;
             let new = JoinTokenOptions { uses, ttl, witness, groups, balancers, addresses };
-            let token = token::issue(&shared.context(), new).await?;
-            show(shared.output, &Issued { token: token.to_string() }, |it| it.token.clone());
+            let token = token::issue(&globals.client_context(), new).await?;
+            show(globals.output, &IssuedToken { token: token.to_string() }, |it| it.token.clone());
         }
         Command::List => {
-            let tokens = shared.client().tokens().await?;
-            show(shared.output, &tokens, |tokens| in_rows(tokens));
+            let tokens = globals.client().tokens().await?;
+            show(globals.output, &tokens, |tokens| tokens_table(tokens));
         }
-        Command::Remove { token } => withdraw(shared, &token).await?,
+        Command::Remove { token } => withdraw(globals, &token).await?,
     }
     Ok(Exit::Done)
 }
 
-fn in_rows(tokens: &[TokenView]) -> String {
+fn tokens_table(tokens: &[TokenView]) -> String {
     let now = unix_time().as_secs();
-    let row = |it: &TokenView| {
-        let state = match it {
-            it if it.is_withdrawn => "withdrawn",
-            it if it.expires < now => "expired",
-            it if it.admitted >= it.uses => "used up",
+    let row = |entry: &TokenView| {
+        let state = match entry {
+            view if view.is_withdrawn => "withdrawn",
+            view if view.expires < now => "expired",
+            view if view.admitted >= view.uses => "used up",
             _ => "valid",
         };
         vec![
-            short_id(&it.token),
+            short_id(&entry.token),
             state.to_owned(),
-            format!("{} of {}", it.admitted, it.uses),
-            format_local_time(it.expires),
-            it.role.to_string(),
-            listed(it.groups.as_ref()),
-            listed(it.balancers.as_ref()),
+            format!("{} of {}", entry.admitted, entry.uses),
+            format_local_time(entry.expires),
+            entry.role.to_string(),
+            scope_cell(entry.groups.as_ref()),
+            scope_cell(entry.balancers.as_ref()),
         ]
     };
     let rows: Vec<_> = tokens.iter().map(row).collect();
     table(&["TOKEN", "STATE", "USED", "EXPIRES", "ROLE", "GROUPS", "BALANCERS"], &rows)
 }
 
-async fn withdraw(shared: &Shared, start: &str) -> Result<(), CommandError> {
-    let client = shared.client();
+async fn withdraw(globals: &GlobalOptions, id_prefix: &str) -> Result<(), CommandError> {
+    let client = globals.client();
     let tokens = client.tokens().await?;
-    let mut found = tokens.iter().filter(|it| it.token.starts_with(start));
+    let mut found = tokens.iter().filter(|it| it.token.starts_with(id_prefix));
     let token = match (found.next(), found.next()) {
         (Some(token), None) => token,
         (None, _) => {
             return Err(CommandError::refused(format!(
-                "there is no token {start}; see baton token list"
+                "there is no token {id_prefix}; see baton token list"
             )));
         }
         (Some(_), Some(_)) => {
             return Err(CommandError::refused(format!(
-                "several tokens start with {start}: add digits"
+                "several tokens start with {id_prefix}: add digits"
             )));
         }
     };
     let request = AdminRequest { person: user_name() };
     client.withdraw_token(&token.token, &request).await?;
     let id: String = short_id(&token.token);
-    let words =
+    let message =
         format!("token {id} is withdrawn; servers that have joined with it: {}", token.admitted);
-    done(shared.output, json!({"withdrawn": token.token}), &words);
+    print_done(globals.output, json!({"withdrawn": token.token}), &message);
     Ok(())
 }

@@ -10,9 +10,9 @@ use baton_api::request::AdminRequest;
 use serde_json::{Value, json};
 
 use crate::laptop::relay;
-use crate::options::shared::Shared;
-use crate::ssh::{Input, Remote};
-use crate::terminal::output::done;
+use crate::options::global::GlobalOptions;
+use crate::ssh::{Input, SshSession};
+use crate::terminal::output::print_done;
 
 /// Print a link to the web page of this server, which signs you in.
 ///
@@ -25,12 +25,12 @@ use crate::terminal::output::done;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-pub async fn run(shared: &Shared) -> CommandResult {
-    if let Some(laptop) = &shared.laptop {
-        return through_tunnel(shared, &laptop.enter()?).await;
+pub async fn run(globals: &GlobalOptions) -> CommandResult {
+    if let Some(laptop) = &globals.laptop {
+        return run_with_tunnel(globals, &laptop.connect()?).await;
     }
     let request = AdminRequest { person: user_name() };
-    let SignInLink { address, code, seconds } = shared.client().make_link(&request).await?;
+    let SignInLink { address, code, seconds } = globals.client().make_link(&request).await?;
     // Not `localhost`: that name also stands for ::1, where another program could listen and take the code.
     let address = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
@@ -38,47 +38,50 @@ pub async fn run(shared: &Shared) -> CommandResult {
         _ => address,
     };
     let link = format!("http://{address}/#sign-in={code}");
-    let mut words = format!(
+    let mut message = format!(
         "{link}\nThis link signs you in as {}. It works once, within {} minutes.",
         request.person,
         seconds / 60
     );
     if address.ip().is_loopback() {
-        let status = shared.client().status().await?;
-        words += &tunnel(address, &status.node.unwrap_or_default());
+        let status = globals.client().status().await?;
+        message += &tunnel_hint(address, &status.node.unwrap_or_default());
     }
-    done(shared.output, json!({"link": link, "seconds": seconds}), &words);
+    print_done(globals.output, json!({"link": link, "seconds": seconds}), &message);
     Ok(Exit::Done)
 }
 
 /// Opens a tunnel to the page of a server, and prints a link through it.
-async fn through_tunnel(shared: &Shared, server: &Remote) -> CommandResult {
-    let answer: Value = server.ask("web", Input::Nothing)?;
-    let parts = answer["link"].as_str().and_then(|it| it.strip_prefix("http://")?.split_once('/'));
+async fn run_with_tunnel(globals: &GlobalOptions, server: &SshSession) -> CommandResult {
+    let response: Value = server.run_json("web", Input::Empty)?;
+    let parts =
+        response["link"].as_str().and_then(|url| url.strip_prefix("http://")?.split_once('/'));
     let parts = parts.and_then(|(address, rest)| Some((address.parse::<SocketAddr>().ok()?, rest)));
-    let (there, rest) = parts
+    let (remote_address, rest) = parts
         .ok_or_else(|| CommandError::error(format!("{}: its link cannot be read", server.host)))?;
     // The same port if it is free, so that a bookmark stays right.
-    let free =
+    let try_bind =
         |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).and_then(|it| it.local_addr()).ok();
-    let here =
-        [there.port(), 0].into_iter().filter_map(free).find(|here| server.forward(*here, there));
+    let local_address = [remote_address.port(), 0]
+        .into_iter()
+        .filter_map(try_bind)
+        .find(|local_address| server.forward(*local_address, remote_address));
     let link = format!(
         "http://{}/{rest}",
-        here.ok_or_else(|| CommandError::error("ssh opens no tunnel"))?
+        local_address.ok_or_else(|| CommandError::error("ssh opens no tunnel"))?
     );
-    let words = format!(
+    let message = format!(
         "{link}\nThis link works once. The tunnel to {} stays open until Ctrl-C.",
         server.host
     );
-    done(shared.output, json!({"link": link, "seconds": answer["seconds"]}), &words);
+    print_done(globals.output, json!({"link": link, "seconds": response["seconds"]}), &message);
     // This ends with the connection, which closes its input.
     let (input, _open) = std::io::pipe().map_err(CommandError::error)?;
     let waiting = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
     relay::wait(server, waiting).await.map(|_| Exit::Done)
 }
 
-fn tunnel(address: SocketAddr, server: &str) -> String {
+fn tunnel_hint(address: SocketAddr, server: &str) -> String {
     let port = address.port();
     format!(
         "\nTo reach the page from your own machine, run there: ssh -N -L {port}:{address} {server}"

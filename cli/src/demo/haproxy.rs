@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::Node;
+use super::layout::DemoNode;
 
 /// Returns the stats socket of the HAProxy in `dir`. The founder reads it, and so sees when a drain has taken effect.
 pub fn socket(dir: &Path) -> PathBuf {
@@ -18,18 +18,18 @@ pub fn socket(dir: &Path) -> PathBuf {
 ///
 /// Without `agent-send`, HAProxy 2.2 gets no answer of the agent within 200 ms, and so never drains a server.
 /// Without `timeout check`, each check has only its interval, which a busy machine can miss.
-pub fn config(nodes: &[Node], front: u16, dir: &Path) -> String {
+pub fn config(nodes: &[DemoNode], frontend_port: u16, dir: &Path) -> String {
     let mut text = format!(
         "global\n  maxconn 500\n  nbthread 1\n  stats socket {} mode 600 level admin\n\
          defaults\n  mode http\n  timeout connect 2s\n  timeout check 2s\n  timeout client 10s\n  timeout server 10s\n\
          \x20 retries 0\n  http-reuse never\n\
-         frontend front\n  bind 127.0.0.1:{front}\n  default_backend web\n\
+         frontend front\n  bind 127.0.0.1:{frontend_port}\n  default_backend web\n\
          backend web\n  balance roundrobin\n  option httpchk GET /ready\n  http-check expect status 200\n\
          \x20 default-server check inter 500ms fall 2 rise 1 agent-check agent-inter 200ms weight 100 agent-send \"web\\n\"\n",
         socket(dir).display()
     );
     for node in nodes {
-        let (name, service, agent) = (&node.name, node.service, node.agent);
+        let (name, service, agent) = (&node.name, node.service_port, node.agent_port);
         // Writing to a String cannot fail.
         let _ = writeln!(text, "  server {name} 127.0.0.1:{service} agent-port {agent}");
     }
@@ -42,13 +42,14 @@ mod tests {
 
     #[test]
     fn each_server_has_its_own_agent() {
-        let (nodes, front) = super::super::plan::lay_out(Path::new("/tmp/btn-x"), 2).unwrap();
-        let text = config(&nodes, front, Path::new("/tmp/btn-x"));
+        let (nodes, frontend_port) =
+            super::super::layout::allocate(Path::new("/tmp/btn-x"), 2).unwrap();
+        let text = config(&nodes, frontend_port, Path::new("/tmp/btn-x"));
         for node in &nodes {
             let line = text.lines().find(|line| line.contains(&format!("server {} ", node.name)));
             let line = line.unwrap();
-            assert!(line.contains(&format!(":{} ", node.service)));
-            assert!(line.ends_with(&format!("agent-port {}", node.agent)));
+            assert!(line.contains(&format!(":{} ", node.service_port)));
+            assert!(line.ends_with(&format!("agent-port {}", node.agent_port)));
         }
         assert!(text.contains("retries 0") && text.contains("http-reuse never"));
     }

@@ -1,15 +1,15 @@
 //! `baton demo`: runs baton on one machine with real processes, and checks whether it keeps its promises.
 
 mod haproxy;
+mod layout;
 mod load;
-mod plan;
+mod probe_stats;
 mod prober;
 mod processes;
 pub mod reaper;
+mod scenario;
 pub mod service;
-mod stage;
 mod summary;
-mod tally;
 mod transfers;
 mod tree;
 mod view;
@@ -17,7 +17,7 @@ mod view;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::terminal::output::Format;
+use crate::terminal::output::OutputFormat;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Maximum number of nodes: each is a process with a directory of its own.
@@ -25,7 +25,7 @@ const NODES_MAX: usize = 200;
 
 /// Try baton on this machine: real nodes on loopback, a release, and a rollout under load
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct Arguments {
     /// Directory to release; without it, a tree of 66 MiB and 1,000 files is made
     path: Option<PathBuf>,
     /// Number of nodes
@@ -42,7 +42,7 @@ pub struct Args {
     bad: bool,
 }
 
-impl Args {
+impl Arguments {
     fn max_unavailable(&self) -> &str {
         // 10% of fewer than ten nodes is rounded down to 0.
         let default = if self.nodes < 10 { "1" } else { "10%" };
@@ -52,15 +52,15 @@ impl Args {
 
 /// Runs the demo, and cleans up. The exit code is 0 only if all promises were kept. With `--bad`, it is 3 if
 /// version 2 was rolled back as promised.
-pub async fn run(args: Args, output: Format) -> ExitCode {
-    let cap = match check(&args) {
+pub async fn run(args: Arguments, output: OutputFormat) -> ExitCode {
+    let cap = match validate(&args) {
         Ok(cap) => cap,
-        Err(why) => {
-            eprintln!("baton demo: {why}");
+        Err(reason) => {
+            eprintln!("baton demo: {reason}");
             return ExitCode::from(2);
         }
     };
-    match run_or_be_stopped(&args, cap, output).await {
+    match run_until_signal(&args, cap, output).await {
         Ok(code) => code,
         Err(error) => {
             eprintln!("baton demo: {error:#}");
@@ -69,28 +69,32 @@ pub async fn run(args: Args, output: Format) -> ExitCode {
     }
 }
 
-fn check(args: &Args) -> Result<usize, String> {
+fn validate(args: &Arguments) -> Result<usize, String> {
     if !(2..=NODES_MAX).contains(&args.nodes) {
         return Err(format!("--nodes: from 2 to {NODES_MAX}"));
     }
     if let Some(path) = args.path.as_ref().filter(|path| !path.is_dir()) {
         return Err(format!("{} is not a directory", path.display()));
     }
-    plan::cap(args.max_unavailable(), args.nodes)
+    layout::cap(args.max_unavailable(), args.nodes)
 }
 
-async fn run_or_be_stopped(args: &Args, cap: usize, output: Format) -> anyhow::Result<ExitCode> {
+async fn run_until_signal(
+    args: &Arguments,
+    cap: usize,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     // The branch that ends first drops the other one, and with it all processes and the directory.
     tokio::select! {
-        ended = stage::play(args, cap, output) => ended,
-        _ = interrupt.recv() => Ok(stopped(130)),
-        _ = terminate.recv() => Ok(stopped(143)),
+        result = scenario::run(args, cap, output) => result,
+        _ = interrupt.recv() => Ok(report_stopped(130)),
+        _ = terminate.recv() => Ok(report_stopped(143)),
     }
 }
 
-fn stopped(code: u8) -> ExitCode {
+fn report_stopped(code: u8) -> ExitCode {
     eprintln!("baton demo: stopped; everything was ended and removed");
     ExitCode::from(code)
 }
@@ -99,20 +103,20 @@ fn stopped(code: u8) -> ExitCode {
 mod tests {
     use super::*;
 
-    fn args(nodes: usize, max_unavailable: &str) -> Args {
+    fn args(nodes: usize, max_unavailable: &str) -> Arguments {
         let max_unavailable = Some(max_unavailable.to_owned());
-        Args { path: None, nodes, max_unavailable, keep: false, bad: false }
+        Arguments { path: None, nodes, max_unavailable, keep: false, bad: false }
     }
 
     #[test]
-    fn what_cannot_be_is_refused_before_anything_starts() {
-        assert_eq!(check(&args(20, "10%")), Ok(2));
-        assert_eq!(check(&Args { max_unavailable: None, ..args(20, "") }), Ok(2));
-        assert_eq!(check(&Args { max_unavailable: None, ..args(5, "") }), Ok(1));
-        assert!(check(&args(1, "1")).is_err());
-        assert!(check(&args(9, "10%")).is_err());
-        assert!(check(&args(20, "10")).is_err());
-        let missing = Args { path: Some("/nowhere/at/all".into()), ..args(2, "1") };
-        assert!(check(&missing).is_err());
+    fn invalid_arguments_are_rejected() {
+        assert_eq!(validate(&args(20, "10%")), Ok(2));
+        assert_eq!(validate(&Arguments { max_unavailable: None, ..args(20, "") }), Ok(2));
+        assert_eq!(validate(&Arguments { max_unavailable: None, ..args(5, "") }), Ok(1));
+        assert!(validate(&args(1, "1")).is_err());
+        assert!(validate(&args(9, "10%")).is_err());
+        assert!(validate(&args(20, "10")).is_err());
+        let missing = Arguments { path: Some("/nowhere/at/all".into()), ..args(2, "1") };
+        assert!(validate(&missing).is_err());
     }
 }

@@ -3,45 +3,45 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use baton_users::probe::{self, Probe};
+use baton_users::probe::{self, ProbeSample};
 
-use super::load::local;
-use super::tally::{Seen, Tally};
+use super::load::loopback;
+use super::probe_stats::{DemoProbeResult, ProbeStats};
 
 /// Time after which a service that has not answered counts as down.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Prober that runs until this value is dropped.
-pub struct Prober {
-    tally: Arc<Mutex<Tally>>,
-    _probes: probe::Prober,
+pub struct DemoProber {
+    stats: Arc<Mutex<ProbeStats>>,
+    _probes: probe::ReadinessProber,
 }
 
-impl Prober {
+impl DemoProber {
     /// Starts to probe these ports of this host.
     pub fn start(ports: Vec<u16>) -> Self {
-        let tally = Arc::new(Mutex::new(Tally::new(ports.len())));
+        let stats = Arc::new(Mutex::new(ProbeStats::new(ports.len())));
         let (shared, addresses) =
-            (Arc::clone(&tally), Vec::from_iter(ports.into_iter().map(local)));
-        let probes = probe::Prober::start(
+            (Arc::clone(&stats), Vec::from_iter(ports.into_iter().map(loopback)));
+        let probes = probe::ReadinessProber::start(
             &addresses,
-            ANSWERED_WITHIN,
-            move |Probe { index, answer, .. }| {
-                let seen = answer.map_or_else(Seen::Not, |version| {
-                    Seen::Ready(format!("{:.80}", version.trim()))
+            PROBE_TIMEOUT,
+            move |ProbeSample { index, result: answer, .. }| {
+                let result = answer.map_or_else(DemoProbeResult::NotReady, |version| {
+                    DemoProbeResult::Ready(format!("{:.80}", version.trim()))
                 });
-                shared.lock().unwrap_or_else(PoisonError::into_inner).note(
+                shared.lock().unwrap_or_else(PoisonError::into_inner).record(
                     index,
-                    seen,
+                    result,
                     Instant::now(),
                 );
             },
         );
-        Self { tally, _probes: probes }
+        Self { stats, _probes: probes }
     }
 
     /// Gives access to the results so far.
-    pub fn look<T>(&self, view: impl FnOnce(&mut Tally) -> T) -> T {
-        view(&mut self.tally.lock().unwrap_or_else(PoisonError::into_inner))
+    pub fn with_stats<T>(&self, view: impl FnOnce(&mut ProbeStats) -> T) -> T {
+        view(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

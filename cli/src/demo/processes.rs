@@ -12,14 +12,14 @@ use super::reaper;
 const DIR_BYTES_MAX: usize = 60;
 
 /// Directory and processes of the demo. All end when this value is dropped, or when this process ends.
-pub struct Processes {
+pub struct DemoProcesses {
     dir: PathBuf,
-    program: PathBuf,
+    executable: PathBuf,
     reaper: Child,
     started: Vec<Child>,
 }
 
-impl Processes {
+impl DemoProcesses {
     /// Creates the directory, and starts the process that cleans up.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Processes {
         let reaper = reaper.inspect_err(|_| {
             let _ = std::fs::remove_dir(&dir);
         })?;
-        Ok(Self { dir, program, reaper, started: Vec::new() })
+        Ok(Self { dir, executable: program, reaper, started: Vec::new() })
     }
 
     /// Returns the directory of the demo.
@@ -42,8 +42,8 @@ impl Processes {
     }
 
     /// Returns the path of this program.
-    pub fn program(&self) -> &Path {
-        &self.program
+    pub fn executable(&self) -> &Path {
+        &self.executable
     }
 
     /// Returns a command that is marked as part of the demo. Its own process group keeps Ctrl-C for the demo alone.
@@ -55,14 +55,14 @@ impl Processes {
                 command.env_remove(name);
             }
         }
-        command.env(reaper::MARK, &self.dir).stdin(Stdio::null()).process_group(0);
+        command.env(reaper::MARKER_VARIABLE, &self.dir).stdin(Stdio::null()).process_group(0);
         command
     }
 
     /// Returns a command of this program.
-    pub fn baton(&self, words: &[&str]) -> Command {
-        let mut command = self.command(&self.program);
-        command.args(words);
+    pub fn baton(&self, args: &[&str]) -> Command {
+        let mut command = self.command(&self.executable);
+        command.args(args);
         command
     }
 
@@ -78,12 +78,12 @@ impl Processes {
     }
 
     /// Returns the index and the exit status of each started process that has ended.
-    pub fn ended(&mut self) -> Vec<(usize, String)> {
-        let ended = |(n, child): (usize, &mut Child)| match child.try_wait() {
+    pub fn exited(&mut self) -> Vec<(usize, String)> {
+        let exit_of = |(n, child): (usize, &mut Child)| match child.try_wait() {
             Ok(Some(status)) => Some((n, status.to_string())),
             _ => None,
         };
-        self.started.iter_mut().enumerate().filter_map(ended).collect()
+        self.started.iter_mut().enumerate().filter_map(exit_of).collect()
     }
 
     /// Leaves all processes running, and returns the directory.
@@ -95,7 +95,7 @@ impl Processes {
     }
 }
 
-impl Drop for Processes {
+impl Drop for DemoProcesses {
     fn drop(&mut self) {
         // Closing the pipe tells the reaper to begin, unless it was told to keep everything.
         drop(self.reaper.stdin.take());
@@ -110,7 +110,7 @@ impl Drop for Processes {
 ///
 /// # Errors
 /// The error contains the command's standard error.
-pub fn said(output: &Output) -> anyhow::Result<String> {
+pub fn stdout_of(output: &Output) -> anyhow::Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -118,13 +118,13 @@ pub fn said(output: &Output) -> anyhow::Result<String> {
 }
 
 fn make_dir() -> io::Result<PathBuf> {
-    let mut place = std::env::temp_dir();
-    if place.as_os_str().len() > DIR_BYTES_MAX {
-        place = PathBuf::from("/tmp");
+    let mut path = std::env::temp_dir();
+    if path.as_os_str().len() > DIR_BYTES_MAX {
+        path = PathBuf::from("/tmp");
     }
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
-    let place = place.canonicalize()?.join(format!("btn-{:08x}", u32::from_ne_bytes(bytes)));
-    FileAccess::Private.create_new_directory(&place)?;
-    Ok(place)
+    let path = path.canonicalize()?.join(format!("btn-{:08x}", u32::from_ne_bytes(bytes)));
+    FileAccess::Private.create_new_directory(&path)?;
+    Ok(path)
 }

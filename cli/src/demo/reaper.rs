@@ -16,35 +16,35 @@ use rustix::process::{Pid, Signal, kill_process};
 pub const KEEP: &str = "keep";
 
 /// Environment variable that marks a process as part of the demo in the directory that it names.
-pub const MARK: &str = "BATON_DEMO_DIR";
+pub const MARKER_VARIABLE: &str = "BATON_DEMO_DIR";
 
 /// Time limit for ending the processes of a demo.
-const PATIENCE: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Number of searches in a row that must find nothing, and the pause between them.
-const EMPTY_LOOKS: usize = 3;
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const EMPTY_SCANS_REQUIRED: usize = 3;
+const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Number of threads that remove files. A removal mostly waits for the file system's journal, so several threads
 /// are faster than one on any number of processors.
-const REMOVERS: usize = 4;
+const REMOVAL_THREADS: usize = 4;
 
 /// Arguments of `baton demo-reaper`.
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct Arguments {
     /// Directory of the demo
     #[arg(long)]
     dir: PathBuf,
 }
 
 /// Waits for the end of the demo, then removes its processes and files.
-pub fn run(args: &Args) -> ExitCode {
-    let mut said = String::new();
-    let _ = io::stdin().read_to_string(&mut said);
-    if said.trim() == KEEP {
+pub fn run(args: &Arguments) -> ExitCode {
+    let mut input = String::new();
+    let _ = io::stdin().read_to_string(&mut input);
+    if input.trim() == KEEP {
         return ExitCode::SUCCESS;
     }
-    end_all(&args.dir);
+    kill_all(&args.dir);
     match remove_all(&args.dir) {
         Err(error) if args.dir.exists() => {
             eprintln!("baton demo: {} is left: {error}", args.dir.display());
@@ -65,7 +65,7 @@ fn remove_all(dir: &Path) -> io::Result<()> {
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..REMOVERS {
+        for _ in 0..REMOVAL_THREADS {
             scope.spawn(remove_some);
         }
     });
@@ -74,35 +74,37 @@ fn remove_all(dir: &Path) -> io::Result<()> {
 
 /// Kills the demo's processes until none is left. One empty search is not enough: a shim may start another process
 /// meanwhile, and a process that has just started has no environment yet by which to find it.
-fn end_all(dir: &Path) {
-    let begun = Instant::now();
+fn kill_all(dir: &Path) {
+    let started = Instant::now();
     let mut empty = 0;
-    while empty < EMPTY_LOOKS && begun.elapsed() < PATIENCE {
-        let left = processes_of(dir);
-        empty = if left.is_empty() { empty + 1 } else { 0 };
-        for pid in left {
+    while empty < EMPTY_SCANS_REQUIRED && started.elapsed() < KILL_TIMEOUT {
+        let remaining = processes_of(dir);
+        empty = if remaining.is_empty() { empty + 1 } else { 0 };
+        for pid in remaining {
             let _ = kill_process(pid, Signal::KILL);
         }
-        std::thread::sleep(LOOK_INTERVAL);
+        std::thread::sleep(SCAN_INTERVAL);
     }
 }
 
 fn processes_of(dir: &Path) -> Vec<Pid> {
-    let own = rustix::process::getpid();
+    let own_pid = rustix::process::getpid();
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(Pid::from_raw).filter(|pid| *pid != own && belongs(*pid, dir)).collect()
+    pids.filter_map(Pid::from_raw)
+        .filter(|pid| *pid != own_pid && belongs_to_demo(*pid, dir))
+        .collect()
 }
 
 /// Returns whether a process belongs to the demo: its environment names the demo, or it runs this program inside
 /// the demo's directory. The second test finds services, which get only the environment of their release.
-fn belongs(pid: Pid, dir: &Path) -> bool {
+fn belongs_to_demo(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     if is_zombie(&proc) {
         return false;
     }
     let environ = std::fs::read(proc.join("environ")).unwrap_or_default();
-    is_marked(&environ, dir) || (runs_this_program(&proc) && is_inside(&proc, dir))
+    is_marked(&environ, dir) || (runs_this_binary(&proc) && is_inside(&proc, dir))
 }
 
 /// Returns whether a process is a zombie, which is dead already and cannot be killed.
@@ -112,23 +114,24 @@ fn is_zombie(proc: &Path) -> bool {
 }
 
 fn is_marked(environ: &[u8], dir: &Path) -> bool {
-    let mark = format!("{MARK}={}", dir.display());
+    let mark = format!("{MARKER_VARIABLE}={}", dir.display());
     environ.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes())
 }
 
-fn runs_this_program(proc: &Path) -> bool {
-    let (Ok(its), Ok(own)) = (proc.join("exe").read_link(), std::env::current_exe()) else {
+fn runs_this_binary(proc: &Path) -> bool {
+    let (Ok(process_exe), Ok(own_exe)) = (proc.join("exe").read_link(), std::env::current_exe())
+    else {
         return false;
     };
-    its == own
+    process_exe == own_exe
 }
 
 fn is_inside(proc: &Path, dir: &Path) -> bool {
     let cwd = proc.join("cwd").read_link().unwrap_or_default();
-    let words = std::fs::read(proc.join("cmdline")).unwrap_or_default();
-    let mut words = words.split(|byte| *byte == 0);
+    let args = std::fs::read(proc.join("cmdline")).unwrap_or_default();
+    let mut args = args.split(|byte| *byte == 0);
     cwd.starts_with(dir)
-        || words.any(|word| std::str::from_utf8(word).is_ok_and(|w| Path::new(w).starts_with(dir)))
+        || args.any(|arg| std::str::from_utf8(arg).is_ok_and(|w| Path::new(w).starts_with(dir)))
 }
 
 #[cfg(test)]
@@ -136,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_must_name_the_very_directory() {
+    fn marker_must_match_the_exact_directory() {
         let environ = b"PATH=/bin\0BATON_DEMO_DIR=/tmp/btn-1\0HOME=/";
         assert!(is_marked(environ, Path::new("/tmp/btn-1")));
         assert!(!is_marked(environ, Path::new("/tmp/btn")));
@@ -144,10 +147,10 @@ mod tests {
     }
 
     #[test]
-    fn all_is_removed_and_what_links_point_at_stays() {
-        let place = PathBuf::from(format!("/tmp/btn-reaped-{}", std::process::id()));
-        let (dir, other) = (place.join("demo"), place.join("other"));
-        for n in 0..3 * REMOVERS {
+    fn removal_does_not_follow_symlinks() {
+        let root = PathBuf::from(format!("/tmp/btn-reaped-{}", std::process::id()));
+        let (dir, other) = (root.join("demo"), root.join("other"));
+        for n in 0..3 * REMOVAL_THREADS {
             std::fs::create_dir_all(dir.join(format!("n{n}/data"))).unwrap();
             std::fs::write(dir.join(format!("n{n}/data/file")), "x").unwrap();
         }
@@ -156,18 +159,18 @@ mod tests {
         std::fs::write(dir.join("token"), "x").unwrap();
         remove_all(&dir).unwrap();
         assert!(!dir.exists() && other.exists());
-        std::fs::remove_dir_all(place).unwrap();
+        std::fs::remove_dir_all(root).unwrap();
     }
 
     #[test]
-    fn a_marked_process_is_ended_and_another_is_not() {
+    fn only_marked_processes_are_killed() {
         let dir = PathBuf::from(format!("/tmp/btn-test-{}", std::process::id()));
         let sleep = |mark: &Path| {
             let mut command = std::process::Command::new("sleep");
-            command.arg("60").env(MARK, mark).spawn().unwrap()
+            command.arg("60").env(MARKER_VARIABLE, mark).spawn().unwrap()
         };
         let (mut ours, mut other) = (sleep(&dir), sleep(Path::new("/tmp/btn-other")));
-        end_all(&dir);
+        kill_all(&dir);
         assert!(!ours.wait().unwrap().success());
         assert!(other.try_wait().unwrap().is_none(), "a stranger was killed");
         other.kill().unwrap();

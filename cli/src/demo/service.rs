@@ -21,7 +21,7 @@ pub const VERSION_FILE: &str = "VERSION";
 
 /// Arguments of `baton demo-service`.
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct Arguments {
     /// Address to listen on
     #[arg(long)]
     listen: SocketAddr,
@@ -31,14 +31,14 @@ pub struct Args {
 }
 
 #[derive(Clone)]
-struct Tree {
+struct AppState {
     root: Arc<PathBuf>,
     version: Arc<str>,
     bad: bool,
 }
 
 /// Serves the working directory until SIGTERM, then finishes open requests.
-pub async fn run(args: Args) -> ExitCode {
+pub async fn run(args: Arguments) -> ExitCode {
     match serve(args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -48,40 +48,40 @@ pub async fn run(args: Args) -> ExitCode {
     }
 }
 
-async fn serve(args: Args) -> std::io::Result<()> {
+async fn serve(args: Arguments) -> std::io::Result<()> {
     let version = std::fs::read_to_string(VERSION_FILE)?;
     let root = Arc::new(std::env::current_dir()?);
-    let tree = Tree { root, version: version.trim().into(), bad: args.bad };
-    let mut ended = signal(SignalKind::terminate())?;
+    let state = AppState { root, version: version.trim().into(), bad: args.bad };
+    let mut sigterm = signal(SignalKind::terminate())?;
     let listener = TcpListener::bind(args.listen).await?;
-    let app = Router::new().route("/ready", get(ready)).fallback(file).with_state(tree);
-    let end = async move { ended.recv().await.unwrap_or_default() };
-    axum::serve(listener, app).with_graceful_shutdown(end).await
+    let app = Router::new().route("/ready", get(ready)).fallback(serve_file).with_state(state);
+    let shutdown = async move { sigterm.recv().await.unwrap_or_default() };
+    axum::serve(listener, app).with_graceful_shutdown(shutdown).await
 }
 
-async fn ready(State(tree): State<Tree>) -> impl IntoResponse {
-    if tree.bad {
-        let why = format!("{} is broken on purpose", tree.version);
-        return (StatusCode::SERVICE_UNAVAILABLE, why);
+async fn ready(State(state): State<AppState>) -> impl IntoResponse {
+    if state.bad {
+        let message = format!("{} is broken on purpose", state.version);
+        return (StatusCode::SERVICE_UNAVAILABLE, message);
     }
-    (StatusCode::OK, tree.version.to_string())
+    (StatusCode::OK, state.version.to_string())
 }
 
-async fn file(State(tree): State<Tree>, uri: Uri) -> Result<Vec<u8>, StatusCode> {
-    let path = inside(uri.path()).ok_or(StatusCode::BAD_REQUEST)?;
-    let path = tree.root.join(path);
-    let known = tokio::fs::metadata(&path).await.map_err(|_| StatusCode::NOT_FOUND)?;
-    if !known.is_file() {
+async fn serve_file(State(state): State<AppState>, uri: Uri) -> Result<Vec<u8>, StatusCode> {
+    let path = relative_path(uri.path()).ok_or(StatusCode::BAD_REQUEST)?;
+    let path = state.root.join(path);
+    let metadata = tokio::fs::metadata(&path).await.map_err(|_| StatusCode::NOT_FOUND)?;
+    if !metadata.is_file() {
         return Err(StatusCode::NOT_FOUND);
     }
-    if known.len() > FILE_BYTES_MAX {
+    if metadata.len() > FILE_BYTES_MAX {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     tokio::fs::read(path).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Returns the path below the tree; `None` if it would lead out of the tree.
-fn inside(path: &str) -> Option<&Path> {
+fn relative_path(path: &str) -> Option<&Path> {
     let path = Path::new(path.trim_start_matches('/'));
     let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
     plain.then_some(path)
@@ -92,10 +92,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_path_leads_out_of_the_tree() {
-        assert_eq!(inside("/a/b.txt"), Some(Path::new("a/b.txt")));
-        assert_eq!(inside("//etc/passwd"), Some(Path::new("etc/passwd")));
-        assert_eq!(inside("/../etc/passwd"), None);
-        assert_eq!(inside("/a/../../b"), None);
+    fn path_traversal_is_rejected() {
+        assert_eq!(relative_path("/a/b.txt"), Some(Path::new("a/b.txt")));
+        assert_eq!(relative_path("//etc/passwd"), Some(Path::new("etc/passwd")));
+        assert_eq!(relative_path("/../etc/passwd"), None);
+        assert_eq!(relative_path("/a/../../b"), None);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Results of the demo.
 #[derive(Clone, Debug, Default)]
-pub struct Summary {
+pub struct DemoSummary {
     /// Number of nodes, each with a service.
     pub hosts: usize,
     /// Size of version 2 in bytes.
@@ -21,13 +21,13 @@ pub struct Summary {
     /// Bytes of version 2 that the other nodes received, all together.
     pub received: Option<u64>,
     /// Time from the command until version 2 was staged everywhere.
-    pub staged: Option<Duration>,
+    pub staging_time: Option<Duration>,
     /// Time from the first service that went down to the last that came back.
-    pub rollout: Option<Duration>,
+    pub rollout_time: Option<Duration>,
     /// Median of the time during which a single service was not ready.
-    pub restart: Option<Duration>,
+    pub median_downtime: Option<Duration>,
     /// Maximum number of services down at the same moment, as seen by the prober.
-    pub most_down: usize,
+    pub peak_down: usize,
     /// Number of services that may be down at once.
     pub cap: usize,
     /// Number of probes.
@@ -43,40 +43,42 @@ pub struct Summary {
     /// Name of the balancer.
     pub balancer: &'static str,
     /// Version that all services should run at the end.
-    pub wanted: String,
+    pub expected_version: String,
     /// Number of services that run it, as their own ports report.
-    pub on_wanted: usize,
+    pub on_expected_version: usize,
     /// Whether version 2 was broken on purpose.
     pub bad: bool,
     /// Reason why version 2 was rolled back, if it was.
     pub reason: Option<String>,
 }
 
-impl Summary {
+impl DemoSummary {
     /// Returns a message for each promise that was not kept.
-    pub fn broken(&self) -> Vec<String> {
-        let mut broken = Vec::new();
-        if self.most_down > self.cap {
-            broken.push(format!(
+    pub fn violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        if self.peak_down > self.cap {
+            violations.push(format!(
                 "{} services were down at once, over the cap of {}",
-                self.most_down, self.cap
+                self.peak_down, self.cap
             ));
         }
         if self.failed > 0 {
-            broken.push(format!("{} requests failed", self.failed));
+            violations.push(format!("{} requests failed", self.failed));
         }
         if self.sent == 0 {
-            broken.push("no request was sent".to_owned());
+            violations.push("no request was sent".to_owned());
         }
-        if self.on_wanted != self.hosts {
-            broken
-                .push(format!("{} of {} services run {}", self.on_wanted, self.hosts, self.wanted));
+        if self.on_expected_version != self.hosts {
+            violations.push(format!(
+                "{} of {} services run {}",
+                self.on_expected_version, self.hosts, self.expected_version
+            ));
         }
-        broken
+        violations
     }
 
     /// Returns the mean number of bytes of version 2 that a node received.
-    fn new_to_each(&self) -> Option<u64> {
+    fn received_per_node(&self) -> Option<u64> {
         self.received?.checked_div(self.receivers()?)
     }
 
@@ -94,13 +96,13 @@ impl Summary {
                 "bytes": self.release_bytes,
                 "files": self.release_files,
                 "sent_by_seed": self.seed_sent,
-                "new_to_each_host": self.new_to_each(),
+                "new_to_each_host": self.received_per_node(),
                 "saved": self.saved(),
             },
-            "staged_seconds": seconds(self.staged),
-            "rollout_seconds": seconds(self.rollout),
-            "restart_seconds": seconds(self.restart),
-            "most_down": self.most_down,
+            "staged_seconds": seconds(self.staging_time),
+            "rollout_seconds": seconds(self.rollout_time),
+            "restart_seconds": seconds(self.median_downtime),
+            "most_down": self.peak_down,
             "cap": self.cap,
             "probes": self.probes,
             "balancer": self.balancer,
@@ -108,10 +110,10 @@ impl Summary {
             "requests_a_second": self.rate,
             "requests_failed": self.failed,
             "failures": self.failures,
-            "wanted": self.wanted,
-            "on_wanted": self.on_wanted,
+            "wanted": self.expected_version,
+            "on_wanted": self.on_expected_version,
             "rolled_back_because": self.reason,
-            "not_held": self.broken(),
+            "not_held": self.violations(),
         })
     }
 
@@ -121,20 +123,20 @@ impl Summary {
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for DemoSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut line = |name: &str, value: String| writeln!(f, "  {name:<24}{value}");
         line("hosts", self.hosts.to_string())?;
         line("release", format!("{} in {} files", mib(self.release_bytes), self.release_files))?;
         let first =
             |sent| format!("{} of {} to a mesh that had none", mib(sent), mib(self.first_bytes));
-        line("version 1: seed sent", known(self.first_seed_sent, first))?;
-        let new = known(self.new_to_each(), mib);
+        line("version 1: seed sent", format_or_unknown(self.first_seed_sent, first))?;
+        let new = format_or_unknown(self.received_per_node(), mib);
         let second = |sent| format!("{}; {new} of it was new to each host", mib(sent));
-        line("version 2: seed sent", known(self.seed_sent, second))?;
+        line("version 2: seed sent", format_or_unknown(self.seed_sent, second))?;
         line(
             "saved by deduplication",
-            known(self.saved(), |bytes| {
+            format_or_unknown(self.saved(), |bytes| {
                 format!(
                     "{} of what {} hosts would have to receive",
                     mib(bytes),
@@ -142,16 +144,19 @@ impl fmt::Display for Summary {
                 )
             }),
         )?;
-        line("staged everywhere after", known(self.staged, seconds))?;
-        line("rollout took", known(self.rollout, seconds))?;
+        line("staged everywhere after", format_or_unknown(self.staging_time, seconds))?;
+        line("rollout took", format_or_unknown(self.rollout_time, seconds))?;
         let restart = |time| format!("{} without an answer", seconds(time));
-        line("a single restart", known(self.restart, restart))?;
-        let most = format!("{} at once, cap {} ({} probes)", self.most_down, self.cap, self.probes);
+        line("a single restart", format_or_unknown(self.median_downtime, restart))?;
+        let most = format!("{} at once, cap {} ({} probes)", self.peak_down, self.cap, self.probes);
         line("most services down", most)?;
         let flow = format!("{} sent by {}, {:.0} a second", self.sent, self.balancer, self.rate);
         line("requests", flow)?;
         line("requests failed", self.failed.to_string())?;
-        line(&format!("on {}", self.wanted), format!("{} of {}", self.on_wanted, self.hosts))?;
+        line(
+            &format!("on {}", self.expected_version),
+            format!("{} of {}", self.on_expected_version, self.hosts),
+        )?;
         if let Some(reason) = &self.reason {
             line("rolled back because", reason.clone())?;
         }
@@ -160,7 +165,7 @@ impl fmt::Display for Summary {
     }
 }
 
-fn known<T>(value: Option<T>, text: impl Fn(T) -> String) -> String {
+fn format_or_unknown<T>(value: Option<T>, text: impl Fn(T) -> String) -> String {
     value.map_or_else(|| "unknown".to_owned(), text)
 }
 
@@ -178,43 +183,44 @@ fn seconds(duration: Duration) -> String {
 mod tests {
     use super::*;
 
-    fn good() -> Summary {
-        Summary {
+    fn passing_summary() -> DemoSummary {
+        DemoSummary {
             hosts: 20,
             release_bytes: 64 << 20,
-            most_down: 2,
+            peak_down: 2,
             cap: 2,
             sent: 1000,
             rate: 220.0,
-            wanted: "v2".into(),
-            on_wanted: 20,
-            ..Summary::default()
+            expected_version: "v2".into(),
+            on_expected_version: 20,
+            ..DemoSummary::default()
         }
     }
 
     #[test]
-    fn all_that_is_promised_is_judged() {
-        assert!(good().broken().is_empty());
-        let over = Summary { most_down: 3, ..good() };
-        let failed = Summary { failed: 1, ..good() };
-        let unused = Summary { sent: 0, ..good() };
-        let left = Summary { on_wanted: 19, ..good() };
-        for broken in [over, failed, unused, left] {
-            assert_eq!(broken.broken().len(), 1, "{:?}", broken.broken());
+    fn each_violated_guarantee_is_reported() {
+        assert!(passing_summary().violations().is_empty());
+        let over = DemoSummary { peak_down: 3, ..passing_summary() };
+        let failed = DemoSummary { failed: 1, ..passing_summary() };
+        let unused = DemoSummary { sent: 0, ..passing_summary() };
+        let left = DemoSummary { on_expected_version: 19, ..passing_summary() };
+        for summary in [over, failed, unused, left] {
+            assert_eq!(summary.violations().len(), 1, "{:?}", summary.violations());
         }
     }
 
     #[test]
-    fn what_nobody_could_tell_is_unknown() {
-        let text = good().to_string();
+    fn missing_values_are_shown_as_unknown() {
+        let text = passing_summary().to_string();
         let line = |name: &str| text.lines().find(|line| line.contains(name)).unwrap().to_owned();
         assert!(line("version 2: seed sent").ends_with("unknown"));
         assert!(line("saved by dedup").ends_with("unknown"));
-        let told = Summary { seed_sent: Some(2 << 20), received: Some(19 << 20), ..good() };
-        let text = told.to_string();
+        let measured =
+            DemoSummary { seed_sent: Some(2 << 20), received: Some(19 << 20), ..passing_summary() };
+        let text = measured.to_string();
         assert!(text.contains("2.0 MiB") && text.contains("1197.0 MiB"), "{text}");
         assert!(text.contains("1s"));
-        let json = told.to_json();
+        let json = measured.to_json();
         assert_eq!(json["second"]["new_to_each_host"], 1 << 20);
         assert!(json["restart_seconds"].is_null(), "{json}");
     }

@@ -24,23 +24,23 @@ const GROWTH_BYTES: usize = 100;
 const CHANGED_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum size and maximum number of the files that the clients request.
-const ASKED_BYTES_MAX: u64 = 64 << 10;
-const ASKED_FILES_MAX: usize = 200;
+const REQUESTED_BYTES_MAX: u64 = 64 << 10;
+const REQUESTED_FILES_MAX: usize = 200;
 
 /// Values for the `baton.toml` of a version.
-pub struct Definition<'a> {
+pub struct DemoServiceConfig<'a> {
     /// Path of this program.
-    pub program: &'a Path,
+    pub executable: &'a Path,
     /// Time that the balancer may take to learn of a drain, in milliseconds.
     pub balancer_delay_ms: u64,
     /// Whether the service never becomes ready.
     pub bad: bool,
 }
 
-impl Definition<'_> {
+impl DemoServiceConfig<'_> {
     /// Returns the text of the `baton.toml`.
     pub fn text(&self) -> String {
-        let program = toml::Value::String(self.program.display().to_string());
+        let program = toml::Value::String(self.executable.display().to_string());
         let bad = if self.bad { ", \"--bad\"" } else { "" };
         format!(
             "service = \"demo\"\n\n[run]\n\
@@ -67,7 +67,7 @@ impl Definition<'_> {
 ///
 /// # Errors
 /// Fails if the files cannot be written.
-pub fn make(tree: &Path) -> io::Result<()> {
+pub fn generate(tree: &Path) -> io::Result<()> {
     let sizes = FILES.iter().flat_map(|(count, bytes)| std::iter::repeat_n(*bytes, *count));
     let mut random = blake3::Hasher::new().update(b"baton demo").finalize_xof();
     let mut bytes = Vec::new();
@@ -108,21 +108,21 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
 /// # Errors
 /// Fails if a directory cannot be read.
 pub fn files(tree: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     let mut directories = vec![tree.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            let known = entry.metadata()?;
-            if known.is_dir() {
+            let metadata = entry.metadata()?;
+            if metadata.is_dir() {
                 directories.push(entry.path());
-            } else if known.is_file() {
-                found.push((entry.path(), known.len()));
+            } else if metadata.is_file() {
+                files.push((entry.path(), metadata.len()));
             }
         }
     }
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 /// Changes a few files of a tree, so that everything behind the change moves.
@@ -149,21 +149,21 @@ pub fn change(tree: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if a directory cannot be read.
-pub fn asked(tree: &Path) -> io::Result<Vec<String>> {
+pub fn request_paths(tree: &Path) -> io::Result<Vec<String>> {
     let all = files(tree)?;
-    let small = all.iter().filter(|(_, bytes)| *bytes <= ASKED_BYTES_MAX);
+    let small = all.iter().filter(|(_, bytes)| *bytes <= REQUESTED_BYTES_MAX);
     let plain =
         |path: &str| path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
     let inside = small.filter_map(|(path, _)| path.strip_prefix(tree).ok()?.to_str());
     let paths = inside.filter(|path| plain(path)).map(|path| format!("/{path}"));
-    Ok(paths.take(ASKED_FILES_MAX).collect())
+    Ok(paths.take(REQUESTED_FILES_MAX).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn place(name: &str) -> PathBuf {
+    fn temp_dir(name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join(format!("btn-tree-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).unwrap();
@@ -171,10 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn the_made_tree_is_large_enough_and_its_copy_differs_a_little() {
-        let dir = place("made");
+    fn generated_tree_is_large_and_version_2_changes_few_files() {
+        let dir = temp_dir("made");
         let (one, two) = (dir.join("v1"), dir.join("v2"));
-        make(&one).unwrap();
+        generate(&one).unwrap();
         copy(&one, &two).unwrap();
         change(&two).unwrap();
         let (before, after) = (files(&one).unwrap(), files(&two).unwrap());
@@ -185,14 +185,14 @@ mod tests {
         };
         let changed = before.iter().zip(&after).filter(|pair| !same(pair)).count();
         assert!((40..=60).contains(&changed), "{changed} files changed");
-        assert!(asked(&one).unwrap().len() >= 100);
+        assert!(request_paths(&one).unwrap().len() >= 100);
         fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn links_and_modes_survive_a_copy() {
         use std::os::unix::fs::PermissionsExt as _;
-        let dir = place("copy");
+        let dir = temp_dir("copy");
         let (from, to) = (dir.join("a"), dir.join("b"));
         fs::create_dir_all(from.join("x")).unwrap();
         fs::write(from.join("x/run"), "#!").unwrap();
@@ -205,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_one_that_baton_reads() {
+    fn generated_baton_toml_parses() {
         for bad in [false, true] {
-            let definition = Definition {
-                program: Path::new("/opt/a \"b\"/baton"),
+            let definition = DemoServiceConfig {
+                executable: Path::new("/opt/a \"b\"/baton"),
                 balancer_delay_ms: 900,
                 bad,
             };

@@ -4,32 +4,32 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use baton_users::load::Served;
+use baton_users::load::LoadStats;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::tally::Tally;
-use crate::terminal::output::Format;
+use super::probe_stats::ProbeStats;
+use crate::terminal::output::OutputFormat;
 
 /// Interval between progress lines where there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of services in a row of the picture.
-const ROW: usize = 10;
+const SERVICES_PER_ROW: usize = 10;
 
 /// Output of the demo.
-pub struct View {
+pub struct DemoView {
     bar: Option<ProgressBar>,
-    output: Format,
-    begun: Instant,
+    output: OutputFormat,
+    started: Instant,
     last_line: Instant,
 }
 
-impl View {
+impl DemoView {
     /// Shows a picture on a terminal, and plain lines elsewhere. With JSON on standard output, everything else goes
     /// to standard error.
-    pub fn new(output: Format) -> Self {
+    pub fn new(output: OutputFormat) -> Self {
         let now = Instant::now();
-        let plain = output == Format::Text && !std::io::stdout().is_terminal();
+        let plain = output == OutputFormat::Text && !std::io::stdout().is_terminal();
         let bar = (!plain && std::io::stderr().is_terminal()).then(|| {
             let bar = ProgressBar::new_spinner();
             bar.enable_steady_tick(Duration::from_millis(200));
@@ -38,34 +38,38 @@ impl View {
                 Err(_) => bar,
             }
         });
-        Self { bar, output, begun: now, last_line: now }
+        Self { bar, output, started: now, last_line: now }
     }
 
     /// Prints a step, with the time since the start.
-    pub fn say(&self, text: &str) {
-        let line = format!("{:6.1}s  {text}", self.begun.elapsed().as_secs_f64());
+    pub fn print_step(&self, text: &str) {
+        let line = format!("{:6.1}s  {text}", self.started.elapsed().as_secs_f64());
         match &self.bar {
             Some(bar) => bar.println(line),
-            None => self.tell(&line),
+            None => self.print_line(&line),
         }
     }
 
     /// Prints a line unchanged.
-    pub fn tell(&self, line: &str) {
+    pub fn print_line(&self, line: &str) {
         match self.output {
-            Format::Text => println!("{line}"),
-            Format::Json => eprintln!("{line}"),
+            OutputFormat::Text => println!("{line}"),
+            OutputFormat::Json => eprintln!("{line}"),
         }
     }
 
     /// Shows the state of the services.
-    pub fn show(&mut self, tally: &Tally, count: &Served) {
-        let flow = format!("{} requests, {} failed", count.requests, count.failed);
+    pub fn show(&mut self, stats: &ProbeStats, served: &LoadStats) {
+        let flow = format!("{} requests, {} failed", served.requests, served.failed);
         if let Some(bar) = &self.bar {
-            bar.set_message(format!("{flow}, {} down\n{}", tally.down(), picture(tally)));
+            bar.set_message(format!("{flow}, {} down\n{}", stats.count_down(), render_grid(stats)));
         } else if self.last_line.elapsed() >= LINE_INTERVAL {
             self.last_line = Instant::now();
-            self.say(&format!("{}; {} down; {flow}", versions(tally), tally.down()));
+            self.print_step(&format!(
+                "{}; {} down; {flow}",
+                version_counts(stats),
+                stats.count_down()
+            ));
         }
     }
 
@@ -77,11 +81,11 @@ impl View {
     }
 }
 
-fn picture(tally: &Tally) -> String {
+fn render_grid(stats: &ProbeStats) -> String {
     let mut text = String::new();
-    for (n, port) in tally.ports().iter().enumerate() {
+    for (n, port) in stats.ports().iter().enumerate() {
         let state = if port.is_up() { port.version() } else { "--" };
-        let end = if (n + 1) % ROW == 0 { "\n" } else { "" };
+        let end = if (n + 1) % SERVICES_PER_ROW == 0 { "\n" } else { "" };
         // Writing to a String cannot fail.
         let _ = write!(text, "  n{:<3}{state:<4}{end}", n + 1);
     }
@@ -89,30 +93,31 @@ fn picture(tally: &Tally) -> String {
 }
 
 /// Returns how many services run each version.
-pub fn versions(tally: &Tally) -> String {
-    let mut names: Vec<_> = tally.ports().iter().filter(|port| port.is_up()).collect();
+pub fn version_counts(stats: &ProbeStats) -> String {
+    let mut names: Vec<_> = stats.ports().iter().filter(|port| port.is_up()).collect();
     names.sort_by_key(|port| port.version());
     names.dedup_by_key(|port| port.version().to_owned());
-    let texts =
-        names.iter().map(|port| format!("{} on {}", tally.on(port.version()), port.version()));
+    let texts = names
+        .iter()
+        .map(|port| format!("{} on {}", stats.count_on_version(port.version()), port.version()));
     let texts: Vec<_> = texts.collect();
     if texts.is_empty() { "none up".to_owned() } else { texts.join(", ") }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tally::Seen;
+    use super::super::probe_stats::DemoProbeResult;
     use super::*;
 
     #[test]
-    fn versions_are_counted_among_those_up() {
-        let mut tally = Tally::new(4);
-        assert_eq!(versions(&tally), "none up");
+    fn versions_are_counted_only_for_ports_that_are_up() {
+        let mut stats = ProbeStats::new(4);
+        assert_eq!(version_counts(&stats), "none up");
         for (n, version) in ["v1", "v2", "v1", "v1"].into_iter().enumerate() {
-            tally.note(n, Seen::Ready(version.into()), Instant::now());
+            stats.record(n, DemoProbeResult::Ready(version.into()), Instant::now());
         }
-        tally.note(3, Seen::Not("refused".into()), Instant::now());
-        assert_eq!(versions(&tally), "2 on v1, 1 on v2");
-        assert_eq!(picture(&tally).matches("--").count(), 1);
+        stats.record(3, DemoProbeResult::NotReady("refused".into()), Instant::now());
+        assert_eq!(version_counts(&stats), "2 on v1, 1 on v2");
+        assert_eq!(render_grid(&stats).matches("--").count(), 1);
     }
 }

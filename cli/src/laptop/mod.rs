@@ -1,12 +1,12 @@
 //! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
 //!
-//! * [`projects`]: the servers that this machine remembers; [`outside`]: a site as this machine gets it
+//! * [`projects`]: the servers that this machine remembers; [`site_check`]: a site as this machine gets it
 //! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back; [`deployment`]: both together
 
 pub mod deployment;
-pub mod outside;
 pub mod projects;
 pub mod relay;
+pub mod site_check;
 pub mod transfer;
 
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ use baton_api::fix::{ShellContext, SshRoute};
 use baton_base::collect::CollectTree as _;
 use projects::Project;
 
-use crate::options::shared::Shared;
-use crate::ssh::Remote;
+use crate::options::global::GlobalOptions;
+use crate::ssh::SshSession;
 use crate::ssh::login::Login;
-use crate::terminal::output::tell_line;
+use crate::terminal::output::eprint_line;
 
 /// Logins that a relayed command is told of. They are part of its command line.
 const ROUTES_MAX: usize = 64;
@@ -31,35 +31,38 @@ pub struct Laptop {
     /// Directory of the project whose servers these are; `None` for those of `--ssh` that no project has.
     pub directory: Option<PathBuf>,
     /// Whether `--ssh` has named them.
-    pub is_named: bool,
+    pub is_explicit: bool,
 }
 
 impl Laptop {
     /// Returns the servers of the options, or else those of the present directory. Returns `None` if this machine is meant.
-    pub fn find(shared: &Shared) -> Result<Option<Self>, CommandError> {
-        let named = Vec::from_iter(shared.named_servers());
+    pub fn find(globals: &GlobalOptions) -> Result<Option<Self>, CommandError> {
+        let named = Vec::from_iter(globals.ssh_servers());
         if named.is_empty() {
-            let found =
-                if shared.names_node() { None } else { projects::find(shared.mesh.as_ref())? };
+            let found = if globals.targets_local_node() {
+                None
+            } else {
+                projects::find(globals.mesh.as_ref())?
+            };
             if let Some(name) =
-                shared.mesh.as_ref().filter(|_| found.is_none() && !relay::is_relayed())
+                globals.mesh.as_ref().filter(|_| found.is_none() && !relay::is_relayed())
             {
                 return Err(CommandError::refused(format!(
                     "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
                 )));
             }
-            if shared.remote.is_empty() && !shared.names_node() {
-                name_mesh(shared, found.as_ref().map(|(_, it)| it))?;
+            if globals.remote.is_empty() && !globals.targets_local_node() {
+                announce_mesh(globals, found.as_ref().map(|(_, it)| it))?;
             }
             return Ok(found.map(|(directory, project)| Self {
                 project,
                 directory: Some(directory),
-                is_named: false,
+                is_explicit: false,
             }));
         }
-        let found = projects::find(shared.mesh.as_ref())?
+        let found = projects::find(globals.mesh.as_ref())?
             .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
-        if let Some(name) = shared.mesh.as_ref().filter(|_| found.is_none()) {
+        if let Some(name) = globals.mesh.as_ref().filter(|_| found.is_none()) {
             return Err(CommandError::refused(format!(
                 "--ssh names a server that is not known to be in the mesh {name}. Leave out either --ssh or --mesh"
             )));
@@ -68,14 +71,14 @@ impl Laptop {
             found.map_or_else(Default::default, |(directory, project)| (Some(directory), project));
         project.entries = named
             .iter()
-            .map(|it| project.known_login(it).unwrap_or_else(|| it.as_str().into()))
+            .map(|server| project.known_login(server).unwrap_or_else(|| server.as_str().into()))
             .collect();
-        Ok(Some(Self { project, directory, is_named: true }))
+        Ok(Some(Self { project, directory, is_explicit: true }))
     }
 
     /// Returns the way to these servers.
-    pub fn of(project: Project) -> Self {
-        Self { project, directory: None, is_named: false }
+    pub fn from_project(project: Project) -> Self {
+        Self { project, directory: None, is_explicit: false }
     }
 
     /// Returns the servers as `baton connect` takes them.
@@ -84,11 +87,11 @@ impl Laptop {
     }
 
     /// Logs in to the first server that answers and whose daemon runs. If none runs, the first one with a login can say why.
-    pub fn enter(&self) -> Result<Remote, CommandError> {
+    pub fn connect(&self) -> Result<SshSession, CommandError> {
         let (mut stopped, mut failures) = (None, Vec::new());
         for login in &self.project.entries {
-            match Remote::open(login.clone()) {
-                Ok(server) if server.is_stopped => {
+            match SshSession::open(login.clone()) {
+                Ok(server) if server.is_daemon_stopped => {
                     failures.push(CommandError::error(format!(
                         "{}: baton does not run there",
                         server.host
@@ -96,8 +99,8 @@ impl Laptop {
                     stopped.get_or_insert(server);
                 }
                 Ok(server) => {
-                    failures.iter().for_each(|it| {
-                        tell_line(&format!("warning: {}. Using {}", it.message, server.host))
+                    failures.iter().for_each(|failure| {
+                        eprint_line(&format!("warning: {}. Using {}", failure.message, server.host))
                     });
                     if let Some(first) = self
                         .project
@@ -105,7 +108,7 @@ impl Laptop {
                         .first()
                         .filter(|_| !failures.is_empty() && stopped.is_none())
                     {
-                        tell_line(&format!(
+                        eprint_line(&format!(
                             "If {0} is lost for good: baton --ssh {1} recover (if {0} has founded the mesh), and then: baton server replace {0} USER@NEW_HOST",
                             self.project.name_of(first),
                             server.host
@@ -116,7 +119,7 @@ impl Laptop {
                 Err(failed) => failures.push(failed),
             }
         }
-        let other = (!self.is_named)
+        let other = (!self.is_explicit)
             .then_some("To work through another server of the mesh: baton connect USER@SERVER");
         let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain(other));
         let exit = failures.first().map_or(baton_api::exit::Exit::Error, |it| it.exit);
@@ -124,9 +127,9 @@ impl Laptop {
     }
 
     /// Logs in to the server of a command that is about one machine. It must not move on to the next one.
-    pub fn enter_named(&self) -> Result<Remote, CommandError> {
+    pub fn connect_explicit(&self) -> Result<SshSession, CommandError> {
         match self.project.entries.as_slice() {
-            [only] if self.is_named => Remote::open(only.clone()),
+            [only] if self.is_explicit => SshSession::open(only.clone()),
             all => Err(CommandError::refused(format!(
                 "this command is about one server. Name it, such as: {}",
                 Vec::from_iter(all.iter().map(|it| format!("baton --ssh {} …", it.host)))
@@ -136,11 +139,11 @@ impl Laptop {
     }
 
     /// Returns how a person at this machine reaches the mesh and its servers.
-    pub fn reader(&self, shared: &Shared) -> ShellContext {
+    pub fn shell_context(&self, globals: &GlobalOptions) -> ShellContext {
         let mesh = Vec::from_iter(
-            shared.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
+            globals.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
         );
-        let through =
+        let options_for =
             |hosts: &str| [mesh.clone(), vec!["--ssh".to_owned(), hosts.to_owned()]].concat();
         let entries = self.project.entries.iter().map(|login| (self.project.name_of(login), login));
         let logins =
@@ -149,30 +152,30 @@ impl Laptop {
             (
                 name.to_owned(),
                 SshRoute {
-                    options: through(&login.host),
+                    options: options_for(&login.host),
                     ssh: [login.options(), vec![login.destination.clone()]].concat(),
                 },
             )
         });
         ShellContext {
             servers: routes.collect_map(),
-            options: if self.is_named {
-                through(&self.project.hosts().join(","))
+            options: if self.is_explicit {
+                options_for(&self.project.hosts().join(","))
             } else {
                 mesh.clone()
             },
-            user: Some(self.login_of("").destination),
+            user: Some(self.login_for("").destination),
         }
     }
 
     /// Changes what the project knows of its servers, if these are a project's.
-    pub fn note(&self, edit: impl FnOnce(&mut Project)) -> Result<(), CommandError> {
+    pub fn update_project(&self, edit: impl FnOnce(&mut Project)) -> Result<(), CommandError> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        projects::change((directory, self.project.name.as_ref()), edit).map(drop)
+        projects::update((directory, self.project.name.as_ref()), edit).map(drop)
     }
 
     /// Returns the login for a server that a person or the mesh has named. A new name gets the user of the first server.
-    pub fn login_of(&self, server: &str) -> Login {
+    pub fn login_for(&self, server: &str) -> Login {
         let user = self
             .project
             .entries
@@ -192,20 +195,20 @@ impl Laptop {
 }
 
 /// Says which mesh a command works on, if its project has several.
-fn name_mesh(shared: &Shared, chosen: Option<&Project>) -> Result<(), CommandError> {
+fn announce_mesh(globals: &GlobalOptions, chosen: Option<&Project>) -> Result<(), CommandError> {
     let Some(last) = projects::meshes()?.pop() else { return Ok(()) };
-    match (chosen.map(|it| &it.name), &shared.mesh) {
+    match (chosen.map(|it| &it.name), &globals.mesh) {
         (None, _) => {
             return Err(CommandError::refused(format!(
                 "name a mesh of this project, such as: baton --mesh {last} …"
             )));
         }
         // A server does not know of that option, and its advice would lead to the first mesh.
-        (_, Some(name)) => tell_line(&format!(
+        (_, Some(name)) => eprint_line(&format!(
             "in the mesh {name}: add --mesh {name} to any advised command that lacks it"
         )),
         (Some(name), None) => {
-            name.iter().for_each(|name| tell_line(&format!("in the mesh {name}:")))
+            name.iter().for_each(|name| eprint_line(&format!("in the mesh {name}:")))
         }
     }
     Ok(())

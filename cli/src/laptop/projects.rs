@@ -17,10 +17,10 @@ use crate::ssh::login::Login;
 use crate::ssh::without_user;
 
 /// Servers of `baton init` through which a laptop works. Each gets a key that signs releases.
-pub const ENTRIES_MAX: usize = 3;
+pub const ENTRY_SERVERS_MAX: usize = 3;
 
 /// Servers that a command tries. Each dead one costs ten seconds.
-const LISTED_MAX: usize = 5;
+const SERVERS_TRIED_MAX: usize = 5;
 
 /// Size of the file.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -49,13 +49,13 @@ impl Project {
     }
 
     /// Returns a project that reaches the mesh `name` through one server.
-    pub fn of(name: &MeshName, entry: Login) -> Self {
+    pub fn new(name: &MeshName, entry: Login) -> Self {
         Self { name: Some(name.clone()), entries: vec![entry], ..Self::default() }
     }
 
     /// Lets commands also run on a new member, after the others.
-    pub fn enlist(&mut self, login: Login) {
-        if self.entries.len() < LISTED_MAX
+    pub fn add_entry(&mut self, login: Login) {
+        if self.entries.len() < SERVERS_TRIED_MAX
             && self.entries.iter().all(|it| it.destination != login.destination)
         {
             self.entries.push(login);
@@ -63,10 +63,10 @@ impl Project {
     }
 
     /// Gives a server this place in the order in which commands try them.
-    pub fn put_at(&mut self, place: usize, login: Login) {
+    pub fn insert_entry(&mut self, index: usize, login: Login) {
         self.entries.retain(|it| it.destination != login.destination);
-        self.entries.insert(place.min(self.entries.len()), login);
-        self.entries.truncate(LISTED_MAX);
+        self.entries.insert(index.min(self.entries.len()), login);
+        self.entries.truncate(SERVERS_TRIED_MAX);
     }
 
     /// Returns the name that a server has in the mesh, or else its host.
@@ -78,12 +78,13 @@ impl Project {
     /// Forgets a server that is out of the mesh, by its name there or as it was typed. If it was the last of the list, the other known ones follow.
     pub fn forget(&mut self, server: &str) {
         let gone = self.known_login(server).map(|it| it.destination);
-        let stays =
-            |it: &Login| Some(&it.destination) != gone.as_ref() && without_user(&it.host) != server;
+        let stays = |login: &Login| {
+            Some(&login.destination) != gone.as_ref() && without_user(&login.host) != server
+        };
         self.entries.retain(stays);
         self.logins.retain(|_, it| stays(it));
         if self.entries.is_empty() {
-            self.entries.extend(self.logins.values().take(LISTED_MAX).cloned());
+            self.entries.extend(self.logins.values().take(SERVERS_TRIED_MAX).cloned());
         }
     }
 
@@ -93,7 +94,7 @@ impl Project {
     }
 
     /// Returns the mesh that `--mesh` has chosen. Without that option, it is the first one that the project had.
-    fn chosen(&mut self, mesh: Option<&MeshName>) -> &mut Self {
+    fn select_mesh(&mut self, mesh: Option<&MeshName>) -> &mut Self {
         match mesh.filter(|it| self.name.as_ref() != Some(it)) {
             Some(name) => self
                 .others
@@ -130,23 +131,23 @@ fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, CommandError> {
     let projects = text_file::read(path, FILE_BYTES_MAX)
         .map_err(|it| it.to_string())
         .and_then(|text| toml::from_str(&text).map_err(|it| it.to_string()));
-    projects.map_err(|why| {
+    projects.map_err(|reason| {
         CommandError::refused(format!(
             "{}: {}\nCorrect this file, or delete it and run baton connect",
             path.display(),
-            why.trim()
+            reason.trim()
         ))
     })
 }
 
-pub fn present_directory() -> Result<PathBuf, CommandError> {
+pub fn current_directory() -> Result<PathBuf, CommandError> {
     std::env::current_dir()
         .map_err(|error| CommandError::error(format!("the current directory: {error}")))
 }
 
 /// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.
 pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, CommandError> {
-    present_directory().map_or(Ok(None), |present| find_for(&present, mesh))
+    current_directory().map_or(Ok(None), |current| find_for(&current, mesh))
 }
 
 /// Returns all directories with their servers.
@@ -160,22 +161,23 @@ pub fn find_for(
     mesh: Option<&MeshName>,
 ) -> Result<Option<(PathBuf, Project)>, CommandError> {
     let mut projects = all()?;
-    Ok(directory.ancestors().find_map(|it| {
-        let (directory, mut project) = projects.remove_entry(it)?;
-        Some((directory, project.chosen(mesh).clone())).filter(|(_, it)| !it.entries.is_empty())
+    Ok(directory.ancestors().find_map(|ancestor| {
+        let (directory, mut project) = projects.remove_entry(ancestor)?;
+        Some((directory, project.select_mesh(mesh).clone()))
+            .filter(|(_, it)| !it.entries.is_empty())
     }))
 }
 
 /// Returns the names of the meshes of the present project, if it has several.
 pub fn meshes() -> Result<Vec<MeshName>, CommandError> {
-    let (Some(path), Ok(present)) = (path(), present_directory()) else { return Ok(Vec::new()) };
+    let (Some(path), Ok(current)) = (path(), current_directory()) else { return Ok(Vec::new()) };
     let projects = read(&path)?;
-    let nearest = present.ancestors().find_map(|it| projects.get(it));
+    let nearest = current.ancestors().find_map(|it| projects.get(it));
     Ok(nearest.into_iter().flat_map(Project::meshes).cloned().collect())
 }
 
 /// Changes the servers of `mesh` for a directory, and returns them.
-pub fn change(
+pub fn update(
     (directory, mesh): (&Path, Option<&MeshName>),
     edit: impl FnOnce(&mut Project),
 ) -> Result<Project, CommandError> {
@@ -194,7 +196,7 @@ pub fn change(
     let mut project = projects
         .remove(directory)
         .unwrap_or_else(|| Project { name: mesh.cloned(), ..Project::default() });
-    let chosen = project.chosen(mesh);
+    let chosen = project.select_mesh(mesh);
     let others = std::mem::take(&mut chosen.others);
     edit(chosen);
     chosen.others = others;
@@ -214,13 +216,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_follows_the_servers_and_is_never_left_empty() {
-        let mut project = Project::of(&"acme".parse().unwrap(), "dev@prod-a".into());
+    fn forgetting_the_last_entry_falls_back_to_known_logins() {
+        let mut project = Project::new(&"acme".parse().unwrap(), "dev@prod-a".into());
         project.logins = [("web1", "dev@prod-a"), ("lb1", "dev@lb1")]
             .map(|(name, it)| (name.to_owned(), it.into()))
             .into();
-        project.enlist("dev@web2".into());
-        project.enlist("dev@web2".into());
+        project.add_entry("dev@web2".into());
+        project.add_entry("dev@web2".into());
         project.forget("web1");
         assert_eq!(project.hosts(), ["dev@web2"]);
         project.forget("web2");

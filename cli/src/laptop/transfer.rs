@@ -13,41 +13,41 @@ use baton_source::upload::Upload;
 use baton_source::upload::cache::UploadCache;
 use serde_json::Value;
 
-use super::relay::{self, Relay};
-use crate::options::shared::Shared;
-use crate::ssh::shell::pass_on;
-use crate::ssh::{Ended, Input, Remote, last_line};
-use crate::terminal::output::tell_line;
+use super::relay::{self, RelayedCommand};
+use crate::options::global::GlobalOptions;
+use crate::ssh::shell::forward_output;
+use crate::ssh::{Input, ScriptOutput, SshSession, last_line};
+use crate::terminal::output::eprint_line;
 
 /// Uploads files, and returns the typed command for them.
 pub fn upload(
-    shared: &Shared,
-    server: &Remote,
+    globals: &GlobalOptions,
+    server: &SshSession,
     source: ReleaseSource,
-) -> Result<Relay, CommandError> {
-    let context = shared.context();
+) -> Result<RelayedCommand, CommandError> {
+    let context = globals.client_context();
     let upload = tokio::task::block_in_place(|| {
         context.run_step("reading the files", || Upload::from_source(&source))
     })?;
     let (input, sending) = io::pipe().map_err(CommandError::error)?;
-    let script = format!("exec {}", Relay::new(["receive"]).line());
-    let mut running = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
-    let answers = BufReader::new(
-        running.stdout.take().ok_or_else(|| CommandError::error("ssh has no output"))?,
+    let script = format!("exec {}", RelayedCommand::new(["receive"]).shell_command());
+    let mut child = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
+    let responses = BufReader::new(
+        child.stdout.take().ok_or_else(|| CommandError::error("ssh has no output"))?,
     );
     let meter = context.console.progress_bar();
     let has_bar = meter.is_some();
     let progress =
         move |done, all| meter.iter().for_each(|it| it.show(done, all, "bytes uploaded"));
-    let send = || upload.send(BufWriter::new(sending), answers, progress);
+    let send = || upload.send(BufWriter::new(sending), responses, progress);
     let sent = tokio::task::block_in_place(|| {
         if has_bar { send() } else { context.run_step("uploading", send) }
     });
-    let output = running.wait_with_output().map_err(CommandError::error)?;
+    let output = child.wait_with_output().map_err(CommandError::error)?;
     server.check_connection(output.status)?;
-    let ended = Ended::of(&output);
+    let finished = ScriptOutput::from_output(&output);
     match sent {
-        Ok(sent) => shared.tell(|| {
+        Ok(sent) => globals.print_progress(|| {
             format!(
                 "uploaded {} of {} to {}",
                 format_bytes(sent.sent_bytes),
@@ -58,25 +58,25 @@ pub fn upload(
         Err(error) if error.kind() == ErrorKind::InvalidData => {
             return Err(CommandError::error(format!("{error}; repeat this command")));
         }
-        Err(_) if ended.stderr.contains("unrecognized subcommand") => {
+        Err(_) if finished.stderr.contains("unrecognized subcommand") => {
             return Err(CommandError::refused(format!(
                 "{} has an older baton, which takes no files over ssh: baton upgrade",
                 server.host
             )));
         }
-        Err(_) => return Err(ended.failure(&server.host)),
+        Err(_) => return Err(finished.to_error(&server.host)),
     }
-    Relay::typed_for(upload.id())
+    RelayedCommand::for_upload(upload.id())
 }
 
 /// Returns the files that a laptop has uploaded for this command, if any.
-pub fn uploaded() -> Result<Option<ReleaseSource>, CommandError> {
-    let Some(upload) = relay::upload() else { return Ok(None) };
+pub fn uploaded_source() -> Result<Option<ReleaseSource>, CommandError> {
+    let Some(upload) = relay::upload_id() else { return Ok(None) };
     UploadCache::open_default()?.assemble(upload).map(Some)
 }
 
 /// Returns a file that the command names, as something to upload.
-pub fn named_file(path: &Path) -> Result<ReleaseSource, CommandError> {
+pub fn file_source(path: &Path) -> Result<ReleaseSource, CommandError> {
     let source = ReleaseSource::from_local_path(&path.to_string_lossy())?;
     source
         .path
@@ -86,19 +86,22 @@ pub fn named_file(path: &Path) -> Result<ReleaseSource, CommandError> {
 }
 
 /// Runs a script whose output goes into a file. Returns the JSON in the last line of its errors, and prints the lines before that.
-pub fn download(server: &Remote, script: &str, mut file: File) -> Result<Value, CommandError> {
-    let (running, mut stderr) = (server.start(script, Input::Nothing)?, Vec::new());
-    let status = tokio::task::block_in_place(|| pass_on(running, &mut file, &mut stderr));
+pub fn download(server: &SshSession, script: &str, mut file: File) -> Result<Value, CommandError> {
+    let (child, mut stderr) = (server.start(script, Input::Empty)?, Vec::new());
+    let status = tokio::task::block_in_place(|| forward_output(child, &mut file, &mut stderr));
     let status = status
         .map_err(|error| CommandError::error(format!("the download cannot be written: {error}")))?;
     let output = Output { status, stdout: Vec::new(), stderr };
     server.check_connection(output.status)?;
-    let ended = Ended::of(&output);
-    if !ended.succeeded {
-        return Err(ended.failure(&server.host));
+    let finished = ScriptOutput::from_output(&output);
+    if !finished.succeeded {
+        return Err(finished.to_error(&server.host));
     }
-    let result = serde_json::from_str::<Value>(last_line(&ended.stderr)).ok();
-    let lines = Vec::from_iter(ended.stderr.trim().lines());
-    lines.iter().take(lines.len() - usize::from(result.is_some())).for_each(|line| tell_line(line));
+    let result = serde_json::from_str::<Value>(last_line(&finished.stderr)).ok();
+    let lines = Vec::from_iter(finished.stderr.trim().lines());
+    lines
+        .iter()
+        .take(lines.len() - usize::from(result.is_some()))
+        .for_each(|line| eprint_line(line));
     Ok(result.unwrap_or_default())
 }

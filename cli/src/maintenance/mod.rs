@@ -1,9 +1,9 @@
 //! Maintenance of servers, under the same caps as rollouts. `baton guard`, `baton drain` and `baton upgrade` share this.
 //!
-//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state; [`turns`]: work on each server of a group
+//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state; [`queue`]: work on each server of a group
 
 pub mod permit;
-pub mod turns;
+pub mod queue;
 pub mod wait;
 
 use std::time::{Duration, Instant};
@@ -19,17 +19,17 @@ use baton_rollout::cluster::policy::CapError;
 use baton_rollout::legacy_text::UPGRADE;
 
 /// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
-const REPORTED_WITHIN: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
+const HEALTH_REPORT_TIMEOUT: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
 
 /// Pause between two looks at the services.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Words of the failures that come after the work. The exit code of `guard` may also be that of its command.
-pub const SUCCEEDED: &str = "the command has succeeded, but";
-pub const PARTLY_BACK: &str = "is over, but not all of its services are in use";
+pub const COMMAND_SUCCEEDED_MESSAGE: &str = "the command has succeeded, but";
+pub const PARTLY_BACK_MESSAGE: &str = "is over, but not all of its services are in use";
 
 /// Work for which a server needs a permit.
-pub enum Work {
+pub enum MaintenanceWork {
     /// Command, or a person's reason.
     Described(String),
     Reboot,
@@ -37,9 +37,9 @@ pub enum Work {
     Upgrade(String),
 }
 
-impl Work {
+impl MaintenanceWork {
     /// Returns the description that the log has.
-    fn text(&self) -> String {
+    fn description(&self) -> String {
         match self {
             Self::Described(text) => text.clone(),
             Self::Reboot => "reboot".to_owned(),
@@ -53,34 +53,34 @@ impl Work {
 pub async fn request(
     client: &ApiClient,
     node: Option<NodeName>,
-    work: Work,
+    work: MaintenanceWork,
 ) -> Result<MaintenanceId, CommandError> {
-    let reboots = matches!(work, Work::Reboot);
-    let kind = if matches!(work, Work::Upgrade(_)) {
+    let reboots = matches!(work, MaintenanceWork::Reboot);
+    let kind = if matches!(work, MaintenanceWork::Upgrade(_)) {
         MaintenanceKind::Upgrade
     } else {
         MaintenanceKind::Work
     };
     let request = MaintenanceRequest {
         node,
-        work: work.text(),
+        work: work.description(),
         kind: Some(kind),
         reboots,
         person: user_name(),
     };
-    let answer = client.maintain(&request).await;
-    if answer.as_ref().is_err_and(|failed| {
+    let response = client.maintain(&request).await;
+    if response.as_ref().is_err_and(|failed| {
         failed.exit == Exit::Refused && failed.message == CapError::SingleServer.to_string()
     }) && let Some(server) =
         request.node.map(|name| name.to_string()).or(client.status().await?.node)
-        && let Some(group) = sole_group(client, &server).await?
+        && let Some(group) = group_relying_on(client, &server).await?
     {
         // The stored words advise a second port, which helps only a rollout.
         return Err(CommandError::refused(format!(
             "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: baton group set {group} --allow-downtime"
         )));
     }
-    let accepted = answer.map_err(|failed| match failed.exit {
+    let accepted = response.map_err(|failed| match failed.exit {
         // The log may take the request later, when nobody waits for it any more.
         Exit::NoQuorum => CommandError {
             message: format!(
@@ -95,7 +95,10 @@ pub async fn request(
 }
 
 /// Returns a group whose only server this is, and that allows no downtime. Such a server gets no permit for maintenance.
-pub async fn sole_group(client: &ApiClient, server: &str) -> Result<Option<String>, CommandError> {
+pub async fn group_relying_on(
+    client: &ApiClient,
+    server: &str,
+) -> Result<Option<String>, CommandError> {
     let (nodes, mut groups) = (client.nodes().await?, client.status().await?.groups);
     groups.retain(|group| {
         nodes.iter().any(|node| node.name == server && node.groups.contains(&group.name))
@@ -108,10 +111,10 @@ pub async fn sole_group(client: &ApiClient, server: &str) -> Result<Option<Strin
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
 pub async fn check_services(client: &ApiClient, server: &str) -> Result<(), CommandError> {
-    let until = Instant::now() + REPORTED_WITHIN;
+    let deadline = Instant::now() + HEALTH_REPORT_TIMEOUT;
     loop {
         match check_last_report(client, server).await {
-            Err(_) if Instant::now() < until => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
@@ -119,20 +122,20 @@ pub async fn check_services(client: &ApiClient, server: &str) -> Result<(), Comm
 
 async fn check_last_report(client: &ApiClient, server: &str) -> Result<(), CommandError> {
     let status = client.status().await?;
-    let ill = status
+    let unavailable = status
         .groups
         .iter()
         .filter_map(|group| Some(format!("{}: {}", group.name, group.unavailable.get(server)?)));
-    let ill: Vec<_> = ill.collect();
+    let unavailable: Vec<_> = unavailable.collect();
     // A rollout may have continued with this server at once.
     let permits = client.permits().await?;
-    if ill.is_empty() || permits.iter().any(|permit| permit.node == server) {
+    if unavailable.is_empty() || permits.iter().any(|permit| permit.node == server) {
         return Ok(());
     }
     let message = format!(
-        "the maintenance of {server} {PARTLY_BACK}: {}. The next rollout can \
+        "the maintenance of {server} {PARTLY_BACK_MESSAGE}: {}. The next rollout can \
          repair them",
-        ill.join("; ")
+        unavailable.join("; ")
     );
     Err(CommandError { message, exit: Exit::Paused })
 }

@@ -33,11 +33,11 @@ pub fn read(file: &Path) -> Result<GroupDocument, CommandError> {
             false => Ok(document),
         }
     });
-    checked.map_err(|why| CommandError::refused(format!("{name}: {why}")))
+    checked.map_err(|reason| CommandError::refused(format!("{name}: {reason}")))
 }
 
 /// Returns the refusal of a file that may undo the change which has led to this generation.
-pub fn outdated_file(generation: u64) -> CommandError {
+pub fn outdated_file_error(generation: u64) -> CommandError {
     let message = format!(
         "nothing was changed. If the difference above is right, write generation = {generation} into the file, or remove that line"
     );

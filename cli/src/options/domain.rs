@@ -11,9 +11,9 @@ use baton_rollout::cluster::document::values::ConfigValue as _;
 use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
 
-use crate::options::shared::Shared;
-use crate::provision::preparation;
-use crate::ssh::mesh::Step;
+use crate::options::global::GlobalOptions;
+use crate::provision::servers;
+use crate::ssh::steps::SetupStep;
 
 /// Word that takes the domains or the certificate from a group.
 const NONE: &str = "none";
@@ -24,85 +24,88 @@ pub struct DomainOptions {
     /// Domain that nginx on the balancers serves with HTTPS; separate several by commas, or write none. `group create` adds to the domains,
     /// and the other commands replace them.
     #[arg(long = "domain", alias = "domains", value_name = "DOMAIN", value_delimiter = ',', value_parser = parse_domain)]
-    domains: Vec<Typed>,
+    domains: Vec<DomainArg>,
     #[command(flatten)]
-    pub files: SiteFiles,
+    pub files: SiteFileOptions,
 }
 
-impl From<SiteFiles> for DomainOptions {
-    fn from(files: SiteFiles) -> Self {
+impl From<SiteFileOptions> for DomainOptions {
+    fn from(files: SiteFileOptions) -> Self {
         Self { domains: Vec::new(), files }
     }
 }
 
 /// Options for the parts of a site that may be secret, and so are not in a group's document.
 #[derive(Debug, Default, clap::Args)]
-pub struct SiteFiles {
+pub struct SiteFileOptions {
     /// Files in PEM with a certificate of your own, its chain and its key, separated by commas; or none, to let certbot get certificates.
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     certificate: Vec<PathBuf>,
     #[command(flatten)]
-    pub lines: super::lines::LinesOption,
+    pub lines: super::snippets::SnippetsOption,
 }
 
 /// Value of `--domain`; `None` for the word none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Typed(Option<Domain>);
+struct DomainArg(Option<Domain>);
 
-fn parse_domain(text: &str) -> Result<Typed, String> {
-    Domain::parse_or_none(text).map(Typed)
+fn parse_domain(text: &str) -> Result<DomainArg, String> {
+    Domain::parse_or_none(text).map(DomainArg)
 }
 
 /// Effect of `--domain` on the present domains.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Merge {
+pub enum DomainMerge {
     Add,
     Replace,
 }
 
 impl DomainOptions {
     /// Returns whether `--domain` or `--certificate` is given.
-    pub fn are_given(&self) -> bool {
+    pub fn is_any_set(&self) -> bool {
         !self.domains.is_empty() || !self.files.certificate.is_empty()
     }
 
     /// Returns the domains that a group is to have; `None` if no option is given.
-    pub fn applied_to(
+    pub fn apply_to(
         &self,
         before: &GroupDomains,
-        merge: Merge,
+        merge: DomainMerge,
     ) -> Result<Option<GroupDomains>, CommandError> {
-        if !self.are_given() {
+        if !self.is_any_set() {
             return Ok(None);
         }
-        let keeps =
-            self.domains.is_empty() || merge == Merge::Add && !self.domains.contains(&Typed(None));
+        let keeps = self.domains.is_empty()
+            || merge == DomainMerge::Add && !self.domains.contains(&DomainArg(None));
         let mut names = if keeps { before.names.clone() } else { Vec::new() };
         for domain in self.domains.iter().filter_map(|it| it.0.as_ref()) {
             if !names.contains(domain) {
                 names.push(domain.clone());
             }
         }
-        if names.is_empty() && self.names_files() {
+        if names.is_empty() && self.has_certificate_files() {
             return Err(CommandError::refused("a certificate needs a domain: add --domain"));
         }
-        let is_own = if self.files.certificate.is_empty() {
+        let has_custom_certificate = if self.files.certificate.is_empty() {
             before.has_own_certificate
         } else {
-            self.names_files()
+            self.has_certificate_files()
         };
-        let domains = GroupDomains { has_own_certificate: is_own && !names.is_empty(), names };
+        let domains = GroupDomains {
+            has_own_certificate: has_custom_certificate && !names.is_empty(),
+            names,
+        };
         domains.check().map_err(CommandError::refused)?;
         Ok(Some(domains))
     }
 
-    fn names_files(&self) -> bool {
-        self.files.certificate.iter().any(|it| !it.as_os_str().eq_ignore_ascii_case(NONE))
+    fn has_certificate_files(&self) -> bool {
+        self.files.certificate.iter().any(|path| !path.as_os_str().eq_ignore_ascii_case(NONE))
     }
 
     /// Reads the files of `--certificate`.
-    pub fn bundle(&self) -> Result<Option<CertificateBundle>, CommandError> {
-        if !self.names_files() {
+    pub fn read_certificate(&self) -> Result<Option<CertificateBundle>, CommandError> {
+        if !self.has_certificate_files() {
             return Ok(None);
         }
         let read = |path: &PathBuf| {
@@ -119,12 +122,14 @@ impl DomainOptions {
         let text = self.files.certificate.iter().map(read).collect::<Result<String, _>>();
         text.and_then(|it| CertificateBundle::from_pem(&it))
             .map(Some)
-            .map_err(|why| CommandError::refused(format!("--certificate: {why}")))
+            .map_err(|reason| CommandError::refused(format!("--certificate: {reason}")))
     }
 
     /// Refuses `--certificate` where a group's file says otherwise.
-    pub fn check_beside(&self, document: &GroupDocument) -> Result<(), CommandError> {
-        match self.files.certificate.is_empty() || self.names_files() == document.own_certificate {
+    pub fn check_matches_document(&self, document: &GroupDocument) -> Result<(), CommandError> {
+        match self.files.certificate.is_empty()
+            || self.has_certificate_files() == document.own_certificate
+        {
             true => Ok(()),
             false => {
                 Err(CommandError::refused("--certificate does not fit own_certificate in the file"))
@@ -134,15 +139,16 @@ impl DomainOptions {
 }
 
 /// Asks balancers for the certificate that a person has given them. The plan of a server that lacks it says what to do if none answers.
-pub async fn certificate_among(
-    shared: &Shared,
+pub async fn fetch_certificate(
+    globals: &GlobalOptions,
     group: &GroupName,
     balancers: impl Iterator<Item = &String>,
 ) -> Option<CertificateBundle> {
     for name in balancers {
-        let Ok(server) = preparation::enter(shared, name).await else { continue };
-        if let Ok(Some(bundle)) =
-            server.take::<Option<CertificateBundle>>(Step::Certificate(group.clone())).await
+        let Ok(server) = servers::connect(globals, name).await else { continue };
+        if let Ok(Some(bundle)) = server
+            .run_step::<Option<CertificateBundle>>(SetupStep::Certificate(group.clone()))
+            .await
         {
             // That server may be compromised, so only what reads as a certificate and its key goes on.
             return CertificateBundle::from_pem(bundle.text()).ok();
@@ -155,7 +161,7 @@ pub async fn certificate_among(
 mod tests {
     use super::*;
 
-    fn names(typed: &[&str], before: &[&str], merge: Merge) -> String {
+    fn names(typed: &[&str], before: &[&str], merge: DomainMerge) -> String {
         let options = DomainOptions {
             domains: typed.iter().map(|it| parse_domain(it).unwrap()).collect(),
             ..DomainOptions::default()
@@ -164,13 +170,17 @@ mod tests {
             names: before.iter().map(|it| it.parse().unwrap()).collect(),
             has_own_certificate: false,
         };
-        options.applied_to(&before, merge).unwrap().unwrap().describe()
+        options.apply_to(&before, merge).unwrap().unwrap().describe()
     }
 
     #[test]
-    fn a_domain_as_a_browser_shows_it_is_the_clean_one() {
+    fn domain_copied_from_a_browser_is_normalized() {
         assert_eq!(
-            names(&[" https://Shop.Example/", "shop.example.", "Bücher.example"], &[], Merge::Add),
+            names(
+                &[" https://Shop.Example/", "shop.example.", "Bücher.example"],
+                &[],
+                DomainMerge::Add
+            ),
             "shop.example, xn--bcher-kva.example"
         );
     }
@@ -193,8 +203,8 @@ mod tests {
 
     #[test]
     fn create_adds_and_set_replaces() {
-        assert_eq!(names(&["b.example"], &["a.example"], Merge::Add), "a.example, b.example");
-        assert_eq!(names(&["b.example"], &["a.example"], Merge::Replace), "b.example");
-        assert_eq!(names(&["None"], &["a.example"], Merge::Add), "no domain");
+        assert_eq!(names(&["b.example"], &["a.example"], DomainMerge::Add), "a.example, b.example");
+        assert_eq!(names(&["b.example"], &["a.example"], DomainMerge::Replace), "b.example");
+        assert_eq!(names(&["None"], &["a.example"], DomainMerge::Add), "no domain");
     }
 }

@@ -22,16 +22,16 @@ impl GroupOption {
     }
 
     /// Like [`Self::resolve`], for a command that could harm the service of another project: its group must be named.
-    pub async fn resolve_own(self, client: &ApiClient) -> Result<GroupName, CommandError> {
+    pub async fn resolve_strict(self, client: &ApiClient) -> Result<GroupName, CommandError> {
         let (Some(service), None, None) = (project_service(), &self.group, client.remote()) else {
             return self.resolve(client).await;
         };
         let groups = client.groups().await?;
-        let name = self.among_for(&groups, Some(&service))?;
+        let name = self.select_for(&groups, Some(&service))?;
         match other_service(&groups, &name, &service) {
             None => Ok(name),
             Some(other) => Err(CommandError::refused(format!(
-                "{name} runs {other}, and this project is {service}. {OWN_GROUP}. If you mean {name}, add -g {name}"
+                "{name} runs {other}, and this project is {service}. {NEW_GROUP_HINT}. If you mean {name}, add -g {name}"
             ))),
         }
     }
@@ -45,17 +45,17 @@ impl GroupOption {
         match (&self.group, client.remote()) {
             (Some(group), _) => Ok(group.clone()),
             (None, Some(server)) => baton_deploy::remote::only_group(server),
-            (None, None) => self.among_for(&client.groups().await?, service),
+            (None, None) => self.select_for(&client.groups().await?, service),
         }
     }
 
     /// Like [`Self::resolve`], for these groups.
-    pub fn among(self, groups: &[GroupView]) -> Result<GroupName, CommandError> {
-        self.among_for(groups, project_service().as_ref())
+    pub fn select(self, groups: &[GroupView]) -> Result<GroupName, CommandError> {
+        self.select_for(groups, project_service().as_ref())
     }
 
     /// Like [`Self::resolve_for`], for these groups.
-    pub fn among_for(
+    pub fn select_for(
         self,
         groups: &[GroupView],
         service: Option<&ServiceName>,
@@ -68,7 +68,8 @@ impl GroupOption {
 }
 
 /// Advice for a project that is about to land in the group of another one.
-pub const OWN_GROUP: &str = "For the commands that give it a group of its own: baton new --dry-run";
+pub const NEW_GROUP_HINT: &str =
+    "For the commands that give it a group of its own: baton new --dry-run";
 
 /// Returns the service that a group runs, if no group runs that of the project.
 pub fn other_service<'a>(
@@ -76,8 +77,8 @@ pub fn other_service<'a>(
     name: &GroupName,
     service: &ServiceName,
 ) -> Option<&'a str> {
-    let has_own = groups.iter().any(|group| group.service.as_deref() == Some(service.as_str()));
-    groups.iter().find(|group| group.name == name.as_str() && !has_own)?.service.as_deref()
+    let has_group = groups.iter().any(|group| group.service.as_deref() == Some(service.as_str()));
+    groups.iter().find(|group| group.name == name.as_str() && !has_group)?.service.as_deref()
 }
 
 /// Chooses among groups with their services. One that has none yet may be meant for any project, such as a new `production` beside
@@ -86,10 +87,15 @@ fn choose(
     groups: &[(&str, Option<&str>)],
     service: Option<&str>,
 ) -> Result<GroupName, CommandError> {
-    let fits = |own: Option<&str>| own.zip(service).is_none_or(|(own, service)| own == service);
-    let none_fits = !groups.iter().any(|(_, own)| fits(*own));
+    let fits = |group_service: Option<&str>| {
+        group_service.zip(service).is_none_or(|(group_service, service)| group_service == service)
+    };
+    let none_fits = !groups.iter().any(|(_, group_service)| fits(*group_service));
     let names = Vec::from_iter(
-        groups.iter().filter(|(_, own)| none_fits || fits(*own)).map(|(name, _)| *name),
+        groups
+            .iter()
+            .filter(|(_, group_service)| none_fits || fits(*group_service))
+            .map(|(name, _)| *name),
     );
     match names.as_slice() {
         [only] => only.parse().map_err(CommandError::error),
@@ -114,7 +120,7 @@ pub struct GroupArgument {
 }
 
 impl GroupArgument {
-    pub fn option(self) -> GroupOption {
+    pub fn into_option(self) -> GroupOption {
         GroupOption { group: self.group.or(self.named) }
     }
 }

@@ -6,21 +6,23 @@ use baton_api::exit::CommandError;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::Config;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 
 /// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
 pub fn load_config(
-    shared: &Shared,
+    globals: &GlobalOptions,
     file: Option<PathBuf>,
     flag: impl Fn(&str) -> Option<String>,
 ) -> Result<Config, CommandError> {
     let default = Path::new(DEFAULT_CONFIG);
     let file = file.or_else(|| default.exists().then(|| default.to_owned()));
     // The default data directory must not override that of the config file.
-    let given = std::env::args().any(|it| it.starts_with("--data-dir"));
+    let has_data_dir_flag = std::env::args().any(|it| it.starts_with("--data-dir"));
     let flag = |key: &str| match key {
-        "data_dir" => (given || file.is_none()).then(|| shared.data_dir.display().to_string()),
-        "api_socket" => shared.socket.as_ref().map(|socket| socket.display().to_string()),
+        "data_dir" => {
+            (has_data_dir_flag || file.is_none()).then(|| globals.data_dir.display().to_string())
+        }
+        "api_socket" => globals.socket.as_ref().map(|socket| socket.display().to_string()),
         key => flag(key),
     };
     Config::load(file.as_deref(), |key| std::env::var(key).ok(), flag)

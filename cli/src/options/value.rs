@@ -15,7 +15,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a value of an enum by its name in the API.
-pub fn named<T: DeserializeOwned + Clone + Send + Sync + 'static>(
+pub fn enum_parser<T: DeserializeOwned + Clone + Send + Sync + 'static>(
     names: impl Into<PossibleValuesParser>,
 ) -> impl TypedValueParser<Value = T> {
     names.into().try_map(|name| {
@@ -69,11 +69,11 @@ pub fn parse_item<T: FromStr>(text: &str) -> Result<T, T::Err> {
 }
 
 /// Reads the first line of standard input that is not empty, without a byte order mark.
-pub fn first_line_of_input() -> io::Result<String> {
+pub fn read_stdin_line() -> io::Result<String> {
     /// Bytes that are read. Keys and tokens are shorter.
     const BYTES_MAX: u64 = 64 * 1024;
     let lines = io::stdin().lock().take(BYTES_MAX).lines();
     let mut lines =
-        lines.map(|line| line.map(|it| it.trim_start_matches('\u{feff}').trim().to_owned()));
+        lines.map(|line| line.map(|text| text.trim_start_matches('\u{feff}').trim().to_owned()));
     lines.find(|line| !line.as_ref().is_ok_and(String::is_empty)).unwrap_or(Ok(String::new()))
 }

@@ -8,21 +8,24 @@ use baton_node::VERSION;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 
-use super::contents::{Contents, DOCUMENTS};
-use super::given::BYTES_MAX;
-use super::program::Processor;
-use super::{INSTALLED, NAME};
+use super::binary::Architecture;
+use super::contents::{DOC_DIR, PackageContents};
+use super::selection::BYTES_MAX;
+use super::{INSTALLED_PATH, NAME};
 
 /// Returns the name of the file.
-pub fn name(version: &str, processor: Processor) -> String {
+pub fn file_name(version: &str, processor: Architecture) -> String {
     format!("{NAME}-{version}-linux-{processor}.tar.gz")
 }
 
-pub fn make(contents: &Contents, compression: Compression) -> io::Result<(String, Vec<u8>)> {
-    let name = name(VERSION, contents.program.needs.processor);
+pub fn build(
+    contents: &PackageContents,
+    compression: Compression,
+) -> io::Result<(String, Vec<u8>)> {
+    let name = file_name(VERSION, contents.binary.requirements.architecture);
     let directory = name.trim_end_matches(".tar.gz");
     let mut files = contents.files();
-    files.retain(|it| it.path == INSTALLED || it.path.starts_with(DOCUMENTS));
+    files.retain(|file| file.path == INSTALLED_PATH || file.path.starts_with(DOC_DIR));
     for file in &mut files {
         file.path =
             format!("{directory}/{}", file.path.rsplit('/').next().unwrap_or_default()).into();

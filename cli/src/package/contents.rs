@@ -12,34 +12,34 @@ use clap_complete::Shell;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::{INSTALLED, NAME, Program};
+use super::{BatonBinary, INSTALLED_PATH, NAME};
 
 /// Directory of the license and of the documents that a release adds.
-pub const DOCUMENTS: &str = "/usr/share/doc/baton";
+pub const DOC_DIR: &str = "/usr/share/doc/baton";
 
-const UNITS: &str = "/usr/lib/systemd/system";
+const UNIT_DIR: &str = "/usr/lib/systemd/system";
 
-const SHARED: &str = "/usr/share/baton";
+const SHARE_DIR: &str = "/usr/share/baton";
 
 /// Names a file of the repository, with its place and its mode on a server.
-macro_rules! held {
+macro_rules! embed {
     ($directory:expr, $source:literal, $name:literal, $mode:literal) => {
         ($directory, $name, $mode, include_str!(concat!("../../../", $source, $name)))
     };
 }
 
-const HELD: [(&str, &str, u32, &str); 11] = [
-    held!(UNITS, "packaging/", "baton.service", 0o644),
-    held!(UNITS, "packaging/", "baton-boot.service", 0o644),
-    held!(UNITS, "packaging/", "baton-reboot.service", 0o644),
-    held!(UNITS, "packaging/", "baton-reboot.timer", 0o644),
-    held!(SHARED, "packaging/", "await-log", 0o755),
-    held!(SHARED, "packaging/", "before-removal", 0o755),
-    held!(SHARED, "packaging/", "node.toml", 0o644),
-    held!("/etc/needrestart/conf.d", "packaging/needrestart/", "baton.conf", 0o644),
-    held!(SHARED, "integrations/prometheus/", "alerts.yml", 0o644),
-    held!(SHARED, "integrations/grafana/", "dashboard.json", 0o644),
-    held!(DOCUMENTS, "", "LICENSE", 0o644),
+const EMBEDDED_FILES: [(&str, &str, u32, &str); 11] = [
+    embed!(UNIT_DIR, "packaging/", "baton.service", 0o644),
+    embed!(UNIT_DIR, "packaging/", "baton-boot.service", 0o644),
+    embed!(UNIT_DIR, "packaging/", "baton-reboot.service", 0o644),
+    embed!(UNIT_DIR, "packaging/", "baton-reboot.timer", 0o644),
+    embed!(SHARE_DIR, "packaging/", "await-log", 0o755),
+    embed!(SHARE_DIR, "packaging/", "before-removal", 0o755),
+    embed!(SHARE_DIR, "packaging/", "node.toml", 0o644),
+    embed!("/etc/needrestart/conf.d", "packaging/needrestart/", "baton.conf", 0o644),
+    embed!(SHARE_DIR, "integrations/prometheus/", "alerts.yml", 0o644),
+    embed!(SHARE_DIR, "integrations/grafana/", "dashboard.json", 0o644),
+    embed!(DOC_DIR, "", "LICENSE", 0o644),
 ];
 
 /// Debian's zsh reads the first of its two places, and that of other systems the second.
@@ -51,85 +51,90 @@ const COMPLETIONS: [(Shell, &str); 4] = [
 ];
 
 /// File with its absolute path.
-pub struct File<'a> {
+pub struct PackageFile<'a> {
     pub path: Cow<'a, str>,
     pub mode: u32,
     pub bytes: Cow<'a, [u8]>,
 }
 
 /// Content of a package, in any format.
-pub struct Contents {
-    pub program: Program,
+pub struct PackageContents {
+    pub binary: BatonBinary,
     /// Number that tells the packages of one version apart.
     pub revision: u32,
-    others: Vec<File<'static>>,
+    other_files: Vec<PackageFile<'static>>,
 }
 
-impl Contents {
+impl PackageContents {
     /// Collects the files. Manual pages and completions are made from `command`.
     pub fn new(
-        program: Program,
+        binary: BatonBinary,
         command: &clap::Command,
         documents: &[PathBuf],
     ) -> io::Result<Self> {
-        let made = |path: String, bytes: Vec<u8>| File {
+        let generated = |path: String, bytes: Vec<u8>| PackageFile {
             path: path.into(),
             mode: 0o644,
             bytes: bytes.into(),
         };
-        let mut others = Vec::from_iter(HELD.map(|(directory, name, mode, text)| File {
-            path: format!("{directory}/{name}").into(),
-            mode,
-            bytes: text.as_bytes().into(),
-        }));
+        let mut others =
+            Vec::from_iter(EMBEDDED_FILES.map(|(directory, name, mode, text)| PackageFile {
+                path: format!("{directory}/{name}").into(),
+                mode,
+                bytes: text.as_bytes().into(),
+            }));
         for (shell, path) in COMPLETIONS {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut command.clone(), NAME, &mut text);
-            others.push(made(path.to_owned(), text));
+            others.push(generated(path.to_owned(), text));
         }
         let pages = access::temporary_directory(std::env::temp_dir(), "baton-")?;
         clap_mangen::generate_to(command.clone(), &pages)?;
         for page in std::fs::read_dir(&pages)? {
             let page = page?;
             let path = format!("/usr/share/man/man1/{}.gz", page.file_name().to_string_lossy());
-            others.push(made(path, gzip(&std::fs::read(page.path())?, Compression::best())?));
+            others.push(generated(path, gzip(&std::fs::read(page.path())?, Compression::best())?));
         }
         for document in documents {
             let name = document.file_name().unwrap_or_default().to_string_lossy();
-            let text = std::fs::read(document).map_err(|error| at(document, &error))?;
-            others.push(made(format!("{DOCUMENTS}/{name}"), text));
+            let text =
+                std::fs::read(document).map_err(|error| error_with_path(document, &error))?;
+            others.push(generated(format!("{DOC_DIR}/{name}"), text));
         }
         others.sort_by(|a, b| a.path.cmp(&b.path));
-        Ok(Self { program, revision: 1, others })
+        Ok(Self { binary, revision: 1, other_files: others })
     }
 
     /// Returns all files, the program first.
-    pub fn files(&self) -> Vec<File<'_>> {
-        let program =
-            File { path: INSTALLED.into(), mode: 0o755, bytes: (&self.program.bytes).into() };
-        let others = self.others.iter().map(|it| File {
-            path: it.path.as_ref().into(),
-            mode: it.mode,
-            bytes: it.bytes.as_ref().into(),
+    pub fn files(&self) -> Vec<PackageFile<'_>> {
+        let binary = PackageFile {
+            path: INSTALLED_PATH.into(),
+            mode: 0o755,
+            bytes: (&self.binary.bytes).into(),
+        };
+        let others = self.other_files.iter().map(|file| PackageFile {
+            path: file.path.as_ref().into(),
+            mode: file.mode,
+            bytes: file.bytes.as_ref().into(),
         });
-        [program].into_iter().chain(others).collect()
+        [binary].into_iter().chain(others).collect()
     }
 
     /// Returns the directories that nothing but baton uses.
-    pub fn own_directories() -> [&'static str; 2] {
-        [SHARED, DOCUMENTS]
+    pub fn owned_directories() -> [&'static str; 2] {
+        [SHARE_DIR, DOC_DIR]
     }
 
     /// Writes the files where no package manager does. Each one is replaced at once, and is on the disk afterwards.
     pub fn write(&self) -> io::Result<()> {
         self.files().iter().rev().try_for_each(|file| {
             let path = Path::new(file.path.as_ref());
-            write(path, file).map_err(|error| at(path, &error))
+            write_atomically(path, file).map_err(|error| error_with_path(path, &error))
         })
     }
 
     /// Returns a compressed tar archive. The files have relative paths, and their directories get entries, too.
-    pub fn tar(&self, files: &[File<'_>], compression: Compression) -> io::Result<Vec<u8>> {
+    pub fn tar(&self, files: &[PackageFile<'_>], compression: Compression) -> io::Result<Vec<u8>> {
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), compression));
         let mut append = |path: &Path, kind, mode, bytes: &[u8]| {
             let mut header = tar::Header::new_gnu();
@@ -137,18 +142,19 @@ impl Contents {
             let name = path.as_os_str().as_encoded_bytes();
             let field = header.as_old_mut().name.get_mut(..name.len());
             field
-                .ok_or_else(|| at(path, &io::ErrorKind::InvalidFilename.into()))?
+                .ok_or_else(|| error_with_path(path, &io::ErrorKind::InvalidFilename.into()))?
                 .copy_from_slice(name);
             header.set_entry_type(kind);
             header.set_mode(mode);
             header.set_uid(0);
             header.set_gid(0);
-            header.set_mtime(self.program.modified);
+            header.set_mtime(self.binary.modified);
             header.set_size(bytes.len() as u64);
             header.set_cksum();
             archive.append(&header, bytes)
         };
-        let parents = files.iter().flat_map(|it| Path::new(it.path.as_ref()).ancestors().skip(1));
+        let parents =
+            files.iter().flat_map(|file| Path::new(file.path.as_ref()).ancestors().skip(1));
         for directory in parents.filter(|it| *it != Path::new("")).collect_set() {
             append(&directory.join(""), tar::EntryType::Directory, 0o755, &[])?;
         }
@@ -159,7 +165,7 @@ impl Contents {
     }
 }
 
-fn write(path: &Path, file: &File<'_>) -> io::Result<()> {
+fn write_atomically(path: &Path, file: &PackageFile<'_>) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     FileAccess::Public.ensure_directory(directory)?;
     let mut new = access::temporary_file(directory, ".baton-")?;
@@ -176,6 +182,6 @@ pub fn gzip(bytes: &[u8], compression: Compression) -> io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
+fn error_with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

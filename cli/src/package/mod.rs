@@ -3,33 +3,33 @@
 //! The program holds its units and scripts, so a copy from any source can make the package that a server's system needs.
 
 mod archive;
+mod binary;
 mod contents;
 mod deb;
-mod given;
 mod installation;
-mod program;
 mod published;
 mod repack;
 mod rpm;
 mod scripts;
+mod selection;
 mod system;
 mod tools;
 
 use std::io;
 
-pub use contents::Contents;
-pub use given::{Kind, Offer, Package};
+pub use binary::BatonBinary;
+pub use contents::PackageContents;
 pub use installation::{install, install_if_missing};
-pub use program::Program;
 pub use repack::repack;
 pub use scripts::check_installed;
-pub use system::{Manager, System};
+pub use selection::{Package, PackageKind, PackageSet};
+pub use system::{PackageManager, ServerPlatform};
 
 /// Name of the package.
 const NAME: &str = "baton";
 
 /// Path of the installed program.
-pub const INSTALLED: &str = "/usr/bin/baton";
+pub const INSTALLED_PATH: &str = "/usr/bin/baton";
 
 const SUMMARY: &str = "Peer-to-peer deployment mesh for your own Linux servers";
 
@@ -40,7 +40,7 @@ stages, so that baton never takes down more servers than allowed.";
 
 /// Format of a file that is published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub enum PackageFormat {
     /// Package for Debian and Ubuntu.
     Deb,
     /// Package for Red Hat, Fedora and SUSE.
@@ -49,17 +49,17 @@ pub enum Format {
     Tar,
 }
 
-impl Format {
+impl PackageFormat {
     /// Returns the name and the bytes of the file.
-    pub fn make(
+    pub fn build(
         self,
-        contents: &Contents,
+        contents: &PackageContents,
         compression: flate2::Compression,
     ) -> io::Result<(String, Vec<u8>)> {
         match self {
-            Self::Deb => deb::make(contents, compression),
-            Self::Rpm => rpm::make(contents, compression),
-            Self::Tar => archive::make(contents, compression),
+            Self::Deb => deb::build(contents, compression),
+            Self::Rpm => rpm::build(contents, compression),
+            Self::Tar => archive::build(contents, compression),
         }
     }
 }

@@ -10,10 +10,10 @@ use baton_files::text_file;
 use baton_node::VERSION;
 use baton_source::checksum::Checksum;
 
-use super::given::BYTES_MAX;
-use super::program::Processor;
+use super::binary::Architecture;
+use super::selection::BYTES_MAX;
 use super::{Package, archive};
-use crate::terminal::output::tell_line;
+use crate::terminal::output::eprint_line;
 
 /// File with the checksums of a release, and its largest size.
 const CHECKSUMS: &str = "SHA256SUMS";
@@ -21,26 +21,26 @@ const CHECKSUMS_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Archive for each processor. It is looked for when the first server needs it.
 #[derive(Default)]
-pub struct Published {
+pub struct PublishedArchives {
     x86_64: OnceLock<Result<Package, String>>,
     arm64: OnceLock<Result<Package, String>>,
 }
 
-impl Published {
+impl PublishedArchives {
     /// Returns the archive beside this program, or else the one at the address of its releases. Blocks.
-    pub fn package(&self, processor: Processor) -> &Result<Package, String> {
+    pub fn package(&self, processor: Architecture) -> &Result<Package, String> {
         let found = match processor {
-            Processor::X86_64 => &self.x86_64,
-            Processor::Arm64 => &self.arm64,
+            Architecture::X86_64 => &self.x86_64,
+            Architecture::Arm64 => &self.arm64,
         };
         tokio::task::block_in_place(|| {
-            found.get_or_init(|| find(&archive::name(VERSION, processor)))
+            found.get_or_init(|| find(&archive::file_name(VERSION, processor)))
         })
     }
 }
 
 fn find(name: &str) -> Result<Package, String> {
-    let beside = own_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
+    let beside = executable_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
     // The workflow that publishes a release builds its address into the program.
     let address = std::env::var("BATON_RELEASES").ok().filter(|it| !it.is_empty());
     let package = match (beside, address.as_deref().or(option_env!("BATON_RELEASES"))) {
@@ -57,7 +57,7 @@ fn find(name: &str) -> Result<Package, String> {
 }
 
 /// Returns the file of this program. Linux tells it only through `/proc`.
-fn own_path() -> Option<PathBuf> {
+fn executable_path() -> Option<PathBuf> {
     let as_called = || {
         let called = PathBuf::from(std::env::args_os().next()?);
         if called.components().count() > 1 {
@@ -71,7 +71,7 @@ fn own_path() -> Option<PathBuf> {
 }
 
 fn download(address: &str, name: &str) -> Result<Package, String> {
-    tell_line(&format!("downloading {name}"));
+    eprint_line(&format!("downloading {name}"));
     let directory =
         access::temporary_directory(std::env::temp_dir(), "baton-").map_err(|it| it.to_string())?;
     for (name, bytes_max) in [(CHECKSUMS, CHECKSUMS_BYTES_MAX), (name, BYTES_MAX)] {
@@ -81,18 +81,20 @@ fn download(address: &str, name: &str) -> Result<Package, String> {
         let url = format!("{address}/download/v{VERSION}/{name}");
         tokio::runtime::Handle::current()
             .block_on(http_client::download(&url, file, bytes_max))
-            .map_err(|why| format!("{name} of baton {VERSION} cannot be downloaded: {why}"))?;
+            .map_err(|reason| {
+                format!("{name} of baton {VERSION} cannot be downloaded: {reason}")
+            })?;
     }
     let path = directory.path().join(name);
-    match listed(&path).map_err(|it| it.to_string())? {
+    match listed_checksum(&path).map_err(|it| it.to_string())? {
         Some(_) => Package::read(&path).map_err(|it| it.message),
         None => Err(format!("the {CHECKSUMS} of the release has no line for {name}")),
     }
 }
 
 /// Refuses a file for which the list of checksums beside it has another one.
-pub fn check_if_listed(path: &Path) -> io::Result<()> {
-    match listed(path)? {
+pub fn verify_checksum(path: &Path) -> io::Result<()> {
+    match listed_checksum(path)? {
         Some(expected) if expected != Checksum::of_file(path)? => Err(io::Error::other(format!(
             "this file does not have the checksum that {CHECKSUMS} states"
         ))),
@@ -100,18 +102,19 @@ pub fn check_if_listed(path: &Path) -> io::Result<()> {
     }
 }
 
-fn listed(path: &Path) -> io::Result<Option<Checksum>> {
+fn listed_checksum(path: &Path) -> io::Result<Option<Checksum>> {
     let list = path.with_file_name(CHECKSUMS);
     if !list.exists() {
         return Ok(None);
     }
-    let unreadable = |why: String| io::Error::other(format!("{CHECKSUMS}: {why}"));
+    let unreadable = |reason: String| io::Error::other(format!("{CHECKSUMS}: {reason}"));
     let text =
         text_file::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| unreadable(it.to_string()))?;
-    let is_meant = |name: &str| {
+    let is_this_file = |name: &str| {
         Path::new(name.trim().trim_start_matches('*').trim_start_matches("./")).as_os_str()
             == path.file_name().unwrap_or_default()
     };
-    let line = text.lines().filter_map(|it| it.split_once(' ')).find(|(_, name)| is_meant(name));
+    let line =
+        text.lines().filter_map(|it| it.split_once(' ')).find(|(_, name)| is_this_file(name));
     line.map(|(checksum, _)| checksum.parse().map_err(unreadable)).transpose()
 }

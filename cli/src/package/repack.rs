@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::NAME;
-use super::tools::text_of;
+use super::tools::run_for_stdout;
 
 /// Fields that `dpkg` adds to the description of an installed package.
 const ADDED_FIELDS: [&str; 3] = ["Status", "Conffiles", "Config-Version"];
@@ -22,13 +22,13 @@ pub fn repack(to: &Path) -> Result<(), String> {
     let directory = access::temporary_directory(std::env::temp_dir(), "baton-")
         .map_err(|error| error.to_string())?;
     let root = directory.path().join("root");
-    let files = text_of(Command::new("dpkg-query").args(["--listfiles", NAME]))?;
+    let files = run_for_stdout(Command::new("dpkg-query").args(["--listfiles", NAME]))?;
     copy_files(Path::new("/"), &files, &root).map_err(|error| error.to_string())?;
     copy_control(&root.join("DEBIAN"))?;
     // Little compression, because the upgrade waits for it.
     let mut command = Command::new("dpkg-deb");
     command.args(["--root-owner-group", "-Zgzip", "-z1", "--build"]).arg(&root);
-    text_of(command.arg(to)).map(drop)
+    run_for_stdout(command.arg(to)).map(drop)
 }
 
 /// Copies the files in `list` from one root directory to another. Skips files that this server was told not to
@@ -42,10 +42,10 @@ fn copy_files(from: &Path, list: &str, to: &Path) -> io::Result<()> {
         if path.starts_with("/etc/baton") {
             continue;
         }
-        let Ok(found) = fs::metadata(&source) else { continue };
-        if found.is_dir() {
+        let Ok(metadata) = fs::metadata(&source) else { continue };
+        if metadata.is_dir() {
             FileAccess::Public.ensure_directory(&copy)?;
-            fs::set_permissions(&copy, found.permissions())?;
+            fs::set_permissions(&copy, metadata.permissions())?;
         } else {
             fs::copy(&source, &copy)?;
         }
@@ -62,11 +62,12 @@ fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 fn copy_control(to: &Path) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
     FileAccess::Public.create_new_directory(to).map_err(failed)?;
-    let status = text_of(Command::new("dpkg-query").args(["--status", NAME]))?;
-    write(&to.join("control"), description(&status).as_bytes(), 0o644).map_err(failed)?;
-    let members = text_of(Command::new("dpkg-query").args(["--control-list", NAME]))?;
+    let status = run_for_stdout(Command::new("dpkg-query").args(["--status", NAME]))?;
+    write(&to.join("control"), control_file(&status).as_bytes(), 0o644).map_err(failed)?;
+    let members = run_for_stdout(Command::new("dpkg-query").args(["--control-list", NAME]))?;
     for member in members.lines().filter(|member| *member != CHECKSUMS) {
-        let text = text_of(Command::new("dpkg-query").args(["--control-show", NAME, member]))?;
+        let text =
+            run_for_stdout(Command::new("dpkg-query").args(["--control-show", NAME, member]))?;
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
         write(&to.join(member), text.as_bytes(), mode).map_err(failed)?;
     }
@@ -75,7 +76,7 @@ fn copy_control(to: &Path) -> Result<(), String> {
 
 /// Returns the description of a package from that of an installed one. Lines that continue a field start with a
 /// space.
-fn description(status: &str) -> String {
+fn control_file(status: &str) -> String {
     let mut keep = true;
     let mut lines = String::new();
     for line in status.lines() {
@@ -95,11 +96,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_description_of_an_installed_package_loses_what_dpkg_added() {
+    fn control_file_omits_the_fields_that_dpkg_added() {
         let status = "Package: baton\nStatus: install ok installed\nVersion: 0.1.0-1\nConffiles:\n \
                       /etc/baton/node.toml 0123\nDescription: mesh\n Long.\n";
         let expected = "Package: baton\nVersion: 0.1.0-1\nDescription: mesh\n Long.\n";
-        assert_eq!(description(status), expected);
+        assert_eq!(control_file(status), expected);
     }
 
     #[test]

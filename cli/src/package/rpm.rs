@@ -10,26 +10,30 @@ use ::rpm::{
 use baton_node::VERSION;
 use flate2::Compression;
 
-use super::contents::{Contents, DOCUMENTS};
+use super::contents::{DOC_DIR, PackageContents};
 use super::{DESCRIPTION, NAME, SUMMARY};
 
 /// Script that runs once the files are in place.
-pub const AFTER_INSTALLATION: &str = include_str!("../../../packaging/rpm/post");
+pub const POST_INSTALL_SCRIPT: &str = include_str!("../../../packaging/rpm/post");
 
-pub fn make(contents: &Contents, compression: Compression) -> io::Result<(String, Vec<u8>)> {
+pub fn build(
+    contents: &PackageContents,
+    compression: Compression,
+) -> io::Result<(String, Vec<u8>)> {
     let revision = contents.revision;
-    let name = format!("{NAME}-{VERSION}-{revision}.{}.rpm", contents.program.needs.processor);
-    Ok((name, build(contents, compression).map_err(io::Error::other)?))
+    let name =
+        format!("{NAME}-{VERSION}-{revision}.{}.rpm", contents.binary.requirements.architecture);
+    Ok((name, build_bytes(contents, compression).map_err(io::Error::other)?))
 }
 
-fn build(contents: &Contents, compression: Compression) -> Result<Vec<u8>, Error> {
-    let needs = contents.program.needs;
+fn build_bytes(contents: &PackageContents, compression: Compression) -> Result<Vec<u8>, Error> {
+    let requirements = contents.binary.requirements;
     let script = |text| Scriptlet::new(text).prog(vec!["/bin/sh"]);
     // Red Hat 8 reads no later format.
     let config = BuildConfig::v4()
         .compression(CompressionWithLevel::Gzip(compression.level()))
-        .source_date(u32::try_from(contents.program.modified).unwrap_or(u32::MAX));
-    let processor = needs.processor.to_string();
+        .source_date(u32::try_from(contents.binary.modified).unwrap_or(u32::MAX));
+    let processor = requirements.architecture.to_string();
     let mut builder =
         PackageBuilder::new(NAME, VERSION, env!("CARGO_PKG_LICENSE"), &processor, SUMMARY);
     builder
@@ -39,18 +43,18 @@ fn build(contents: &Contents, compression: Compression) -> Result<Vec<u8>, Error
         .requires(Dependency::any("systemd"))
         .recommends(Dependency::any("git-core"))
         .recommends(Dependency::any("ca-certificates"))
-        .post_install_script(script(AFTER_INSTALLATION))
+        .post_install_script(script(POST_INSTALL_SCRIPT))
         .pre_uninstall_script(script(include_str!("../../../packaging/rpm/preun")))
         .post_uninstall_script(script(include_str!("../../../packaging/rpm/postun")));
-    if let Some(glibc) = needs.glibc {
+    if let Some(glibc) = requirements.glibc {
         builder.requires(Dependency::greater_eq("glibc", glibc.to_string()));
     }
-    for directory in Contents::own_directories() {
+    for directory in PackageContents::owned_directories() {
         builder.with_dir_entry(FileOptions::dir(directory).permissions(0o755))?;
     }
     for file in contents.files() {
         let options = FileOptions::new(file.path.as_ref()).permissions(file.mode as u16);
-        let options = match file.path.strip_prefix(DOCUMENTS) {
+        let options = match file.path.strip_prefix(DOC_DIR) {
             Some("/LICENSE") => options.license(),
             Some(_) => options.doc(),
             None => options,
@@ -64,7 +68,7 @@ fn build(contents: &Contents, compression: Compression) -> Result<Vec<u8>, Error
 
 /// Returns the name, the version and the processor of a package.
 pub fn describe(path: &Path) -> Result<[String; 3], Error> {
-    let found = PackageMetadata::open(path)?;
-    let version = format!("{}-{}", found.get_version()?, found.get_release()?);
-    Ok([found.get_name()?.to_owned(), version, found.get_arch()?.to_owned()])
+    let metadata = PackageMetadata::open(path)?;
+    let version = format!("{}-{}", metadata.get_version()?, metadata.get_release()?);
+    Ok([metadata.get_name()?.to_owned(), version, metadata.get_arch()?.to_owned()])
 }

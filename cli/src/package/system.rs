@@ -2,12 +2,12 @@
 
 use baton_api::exit::CommandError;
 
-use super::program::{Glibc, Processor};
-use crate::ssh::{Input, Remote, run_here};
+use super::binary::{Architecture, GlibcVersion};
+use crate::ssh::{Input, SshSession, run_local};
 
 /// Prints the processor, the C library, and the package manager with the version of baton that it has. Debian can have the program
 /// rpm, and Fedora dpkg, so their databases decide.
-const PROBE: &str = r#"exec 2>/dev/null
+const PROBE_SCRIPT: &str = r#"exec 2>/dev/null
 uname -m
 getconf GNU_LIBC_VERSION || echo
 if rpm --quiet --query baton; then
@@ -22,7 +22,7 @@ fi"#;
 
 /// Program that keeps track of a system's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manager {
+pub enum PackageManager {
     Dpkg,
     Rpm,
     /// Neither of these, as on Arch Linux. baton writes its files itself.
@@ -31,33 +31,33 @@ pub enum Manager {
 
 /// Operating system and processor of a server.
 #[derive(Clone, Debug)]
-pub struct System {
-    pub processor: Processor,
-    pub glibc: Option<Glibc>,
-    pub manager: Manager,
+pub struct ServerPlatform {
+    pub architecture: Architecture,
+    pub glibc: Option<GlibcVersion>,
+    pub manager: PackageManager,
     /// Version of baton, if it is completely installed.
-    pub installed: Option<String>,
+    pub installed_version: Option<String>,
 }
 
-impl System {
-    pub fn here() -> Result<Self, CommandError> {
-        Self::read(&run_here(PROBE, Input::Nothing)?.stdout).map_err(CommandError::refused)
+impl ServerPlatform {
+    pub fn detect_local() -> Result<Self, CommandError> {
+        Self::parse(&run_local(PROBE_SCRIPT, Input::Empty)?.stdout).map_err(CommandError::refused)
     }
 
-    pub fn of(server: &Remote) -> Result<Self, CommandError> {
-        Self::read(&server.run(PROBE, Input::Nothing)?.stdout)
-            .map_err(|why| CommandError::refused(format!("{}: {why}", server.host)))
+    pub fn detect_remote(server: &SshSession) -> Result<Self, CommandError> {
+        Self::parse(&server.run(PROBE_SCRIPT, Input::Empty)?.stdout)
+            .map_err(|reason| CommandError::refused(format!("{}: {reason}", server.host)))
     }
 
-    fn read(answer: &str) -> Result<Self, String> {
-        let mut lines = answer.lines();
-        let processor = Processor::named(lines.next().unwrap_or_default())?;
-        let glibc = lines.next().and_then(|it| Glibc::read(it.strip_prefix("glibc ")?));
+    fn parse(output: &str) -> Result<Self, String> {
+        let mut lines = output.lines();
+        let architecture = Architecture::parse(lines.next().unwrap_or_default())?;
+        let glibc = lines.next().and_then(|it| GlibcVersion::parse(it.strip_prefix("glibc ")?));
         let mut words = lines.next().unwrap_or_default().split_whitespace();
         let manager = match words.next() {
-            Some("dpkg") => Manager::Dpkg,
-            Some("rpm") => Manager::Rpm,
-            Some(_) => Manager::None,
+            Some("dpkg") => PackageManager::Dpkg,
+            Some("rpm") => PackageManager::Rpm,
+            Some(_) => PackageManager::None,
             None => {
                 let by_hand = baton_host::daemon::MANUAL_START_HINT;
                 return Err(format!(
@@ -65,6 +65,11 @@ impl System {
                 ));
             }
         };
-        Ok(Self { processor, glibc, manager, installed: words.next().map(str::to_owned) })
+        Ok(Self {
+            architecture,
+            glibc,
+            manager,
+            installed_version: words.next().map(str::to_owned),
+        })
     }
 }

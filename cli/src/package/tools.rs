@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// Runs a command, and returns its output.
-pub fn text_of(command: &mut Command) -> Result<String, String> {
+pub fn run_for_stdout(command: &mut Command) -> Result<String, String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().map_err(|error| format!("{program}: {error}"))?;
     match output.status.success() {

@@ -11,43 +11,43 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::legacy_text;
 
-use crate::options::shared::Shared;
-use crate::provision::settings::{LOOK_EVERY, view_of};
+use crate::options::global::GlobalOptions;
+use crate::provision::settings::{POLL_INTERVAL, fetch_group};
 
 /// Time for which the node beside a balancer may be silent. It restarts during the setup.
-const SILENT_AT_MOST: Duration = Duration::from_secs(30);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time for the whole setup of a balancer, which waits for its checks.
-const SET_UP_WITHIN: Duration = Duration::from_secs(300);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Time for the first attempts at the certificates. A slow authority takes a minute.
-const CERTIFIED_WITHIN: Duration = Duration::from_secs(180);
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Sets up the `new` balancers of a group or the own nginx of its servers, and waits for the first attempt at each certificate. Returns the lines for a person.
-pub async fn finish(
-    shared: &Shared,
+pub async fn finish_setup(
+    globals: &GlobalOptions,
     group: &GroupName,
     new: &[NodeName],
 ) -> Result<Vec<String>, CommandError> {
     let mut lines = Vec::new();
     for balancer in new {
-        lines.push(format!("{balancer}: {}", set_up(shared, group, balancer).await?));
+        lines.push(format!("{balancer}: {}", set_up(globals, group, balancer).await?));
     }
-    let view = view_of(shared, group).await?;
+    let view = fetch_group(globals, group).await?;
     if view.settings.behind.is_some() {
-        let nodes = shared.client().nodes().await?;
-        let lacks_nginx = |it: &&NodeView| {
-            it.groups.iter().any(|it| it == group.as_str()) && !view.watchers.contains(&it.name)
+        let nodes = globals.client().nodes().await?;
+        let lacks_nginx = |node: &&NodeView| {
+            node.groups.iter().any(|it| it == group.as_str()) && !view.watchers.contains(&node.name)
         };
         for server in nodes.iter().filter(lacks_nginx) {
-            set_up(shared, group, &server.name.parse().map_err(CommandError::error)?).await?;
+            set_up(globals, group, &server.name.parse().map_err(CommandError::error)?).await?;
             lines.push(format!("{}: nginx is in front of its two slots", server.name));
         }
     }
     if view.settings.domains.names.is_empty() {
         return Ok(lines);
     }
-    let view = await_readable(shared, group, view).await;
+    let view = await_readable(globals, group, view).await;
     // A balancer that was just set up has restarted its daemon, so the leader may not have heard of it yet.
     let is_awaited = |name: &&String| {
         new.iter().any(|it| it.as_str() == *name)
@@ -55,13 +55,13 @@ pub async fn finish(
     };
     let awaited = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
     // An earlier command may have ended between its order and the setup.
-    for balancer in awaited
-        .iter()
-        .filter(|it| !view.watchers.contains(it) && new.iter().all(|new| new.as_str() != **it))
-    {
+    for balancer in awaited.iter().filter(|balancer_name| {
+        !view.watchers.contains(balancer_name)
+            && new.iter().all(|new| new.as_str() != **balancer_name)
+    }) {
         lines.push(format!(
             "{balancer}: {}",
-            set_up(shared, group, &balancer.parse().map_err(CommandError::error)?).await?
+            set_up(globals, group, &balancer.parse().map_err(CommandError::error)?).await?
         ));
     }
     if !lines.is_empty() {
@@ -71,22 +71,23 @@ pub async fn finish(
             person: user_name(),
             ..Default::default()
         };
-        shared.client().define_group(&group, &request).await?;
+        globals.client().define_group(&group, &request).await?;
     }
-    let (until, mut certificates) =
-        (Instant::now() + CERTIFIED_WITHIN, view.front.certificates.clone());
+    let (deadline, mut certificates) =
+        (Instant::now() + CERTIFICATE_TIMEOUT, view.front.certificates.clone());
     loop {
         // The leader has applied the order before any other node, and its view is the one that a node shows.
-        if let Ok(view) = view_of(shared, group).await {
+        if let Ok(view) = fetch_group(globals, group).await {
             certificates = view.front.certificates;
         }
         certificates.retain(|it| awaited.contains(&&it.balancer));
-        if certificates.iter().all(|it| it.is_current) || Instant::now() >= until {
+        if certificates.iter().all(|it| it.is_current) || Instant::now() >= deadline {
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    lines.extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(in_words));
+    lines
+        .extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(describe_certificates));
     let unread = view.front.unread.keys().filter(|name| !awaited.contains(name));
     lines.extend(unread.map(|name| {
         format!(
@@ -96,13 +97,17 @@ pub async fn finish(
     Ok(lines)
 }
 
-/// Returns the group once the leader can read all its balancers, or after [`SILENT_AT_MOST`]. The
+/// Returns the group once the leader can read all its balancers, or after [`UNREACHABLE_TIMEOUT`]. The
 /// preparation has just reloaded them, and one that is silent for a moment would be taken for dead.
-async fn await_readable(shared: &Shared, group: &GroupName, mut view: GroupView) -> GroupView {
-    let until = Instant::now() + SILENT_AT_MOST;
-    while !view.front.unread.is_empty() && Instant::now() < until {
-        tokio::time::sleep(LOOK_EVERY).await;
-        view = view_of(shared, group).await.unwrap_or(view);
+async fn await_readable(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    mut view: GroupView,
+) -> GroupView {
+    let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
+    while !view.front.unread.is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        view = fetch_group(globals, group).await.unwrap_or(view);
     }
     view
 }
@@ -119,8 +124,8 @@ pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeNam
 }
 
 /// Describes the certificates of one domain.
-fn in_words(all: &[CertificateView]) -> Vec<String> {
-    let trouble =
+fn describe_certificates(all: &[CertificateView]) -> Vec<String> {
+    let describe_problem =
         |CertificateView { balancer, domain, problem, is_current, .. }: &CertificateView| {
             match is_current {
                 true => Some(format!("{balancer}: {}", problem.as_ref()?)),
@@ -129,9 +134,10 @@ fn in_words(all: &[CertificateView]) -> Vec<String> {
                 )),
             }
         };
-    match Vec::from_iter(all.iter().filter_map(trouble)) {
+    match Vec::from_iter(all.iter().filter_map(describe_problem)) {
         none if none.is_empty() => Vec::from_iter(
-            all.first().map(|it| format!("https://{} has its certificate", it.domain)),
+            all.first()
+                .map(|certificate| format!("https://{} has its certificate", certificate.domain)),
         ),
         lines => lines,
     }
@@ -139,27 +145,30 @@ fn in_words(all: &[CertificateView]) -> Vec<String> {
 
 /// Lets the node beside a balancer give the group to it, and returns what that node says.
 async fn set_up(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     server: &NodeName,
 ) -> Result<String, CommandError> {
-    let (began, mut heard) = (Instant::now(), Instant::now());
-    let failed = |why| {
+    let (started, mut last_response) = (Instant::now(), Instant::now());
+    let failed = |reason| {
         CommandError::error(format!(
-            "{group} is defined, and its balancer does not have it yet. {server}: {why}"
+            "{group} is defined, and its balancer does not have it yet. {server}: {reason}"
         ))
     };
-    while began.elapsed() < SET_UP_WITHIN {
-        match shared.client().set_up_balancer(&group, &server).await {
+    while started.elapsed() < SETUP_TIMEOUT {
+        match globals.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
             Ok(BalancerSetup::Failed { why })
-                if legacy_text::is_missing_command(&why) && began.elapsed() < SILENT_AT_MOST => {}
+                if legacy_text::is_missing_command(&why)
+                    && started.elapsed() < UNREACHABLE_TIMEOUT => {}
             Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
-            Ok(BalancerSetup::Working) => heard = Instant::now(),
-            Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),
+            Ok(BalancerSetup::Working) => last_response = Instant::now(),
+            Err(error) if last_response.elapsed() >= UNREACHABLE_TIMEOUT => {
+                return Err(failed(error.message));
+            }
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(failed("the setup is still under way; repeat this command".to_owned()))
 }

@@ -10,55 +10,57 @@ use baton_provision::conversion::{ConversionProposal, ConversionTarget, ServiceC
 use baton_rollout::cluster::maintenance::WorkState;
 use baton_source::definition::current_spec;
 
-use crate::maintenance::Work;
-use crate::maintenance::permit::{report_surely, resume_or_take_permit};
-use crate::maintenance::wait::{End, Goal, wait};
-use crate::options::shared::Shared;
+use crate::maintenance::MaintenanceWork;
+use crate::maintenance::permit::{report_with_retry, resume_or_take_permit};
+use crate::maintenance::wait::{MaintenanceGoal, WaitOutcome, wait};
+use crate::options::global::GlobalOptions;
 use crate::terminal::signals::Signals;
 
 /// Longest wait for the permit, as with `baton guard`.
-const PERMIT_WITHIN: Duration = Duration::from_secs(3600);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Time for the daemon and the balancers, beside what the release and the group allow the service.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT_MARGIN: Duration = Duration::from_secs(30);
 
 /// Returns the words by which `status` and a repeated command know the work.
-pub fn work(group: &GroupName) -> String {
+pub fn work_description(group: &GroupName) -> String {
     format!("conversion of {group}")
 }
 
-/// Converts this server, if that is still what the person has `seen`.
-pub async fn here(
-    shared: &Shared,
+/// Converts this server, if that is still what the person has `confirmed`.
+pub async fn convert_local(
+    globals: &GlobalOptions,
     group: &GroupName,
     target: ConversionTarget,
-    seen: &ConversionProposal,
+    confirmed: &ConversionProposal,
 ) -> Result<(), CommandError> {
     let subject = ServiceConverter::inspect(group, target).await.map_err(CommandError::refused)?;
-    if subject.proposal(target) != *seen {
+    if subject.proposal(target) != *confirmed {
         return Err(CommandError::refused("the units have changed since the question"));
     }
     let (server, mut signals) =
-        (daemon::await_admission(&shared.context()).await?, Signals::catch()?);
-    let policy = super::settings::view_of(shared, group).await?.policy;
+        (daemon::await_admission(&globals.client_context()).await?, Signals::catch()?);
+    let policy = super::settings::fetch_group(globals, group).await?.policy;
     let deadline =
-        current_spec(&shared.data_dir, group).map(|spec| spec.ready.deadline).unwrap_or_default();
-    let within = FOLLOWED_WITHIN
+        current_spec(&globals.data_dir, group).map(|spec| spec.ready.deadline).unwrap_or_default();
+    let timeout = READY_TIMEOUT_MARGIN
         + deadline
         + Duration::from_millis(policy.map_or(0, |policy| policy.min_healthy_ms));
-    let mut open = shared.client().maintenance().await?.into_iter();
+    let mut open = globals.client().maintenance().await?.into_iter();
     let id = match open.find(|open| {
-        open.node == server && open.work == work(group) && open.state == MaintenanceState::Returning
+        open.node == server
+            && open.work == work_description(group)
+            && open.state == MaintenanceState::Returning
     }) {
         // An interrupted conversion has left a service that gets no users.
-        Some(open) if !is_ready(shared, group, &server).await => open.id,
+        Some(open) if !is_ready(globals, group, &server).await => open.id,
         _ => {
             resume_or_take_permit(
-                shared,
+                globals,
                 &mut signals,
                 &server,
-                Work::Described(work(group)),
-                PERMIT_WITHIN,
+                MaintenanceWork::Described(work_description(group)),
+                PERMIT_TIMEOUT,
             )
             .await?
         }
@@ -73,30 +75,33 @@ pub async fn here(
         },
     ] {
         if let Err(reason) = subject.switch(target).await {
-            report_surely(shared, id, WorkState::Failed { reason: reason.clone() }, &server)
+            report_with_retry(globals, id, WorkState::Failed { reason: reason.clone() }, &server)
                 .await?;
             return Err(CommandError::error(format!("{reason}; {server} stays out of service")));
         }
-        tokio::task::block_in_place(|| daemon::restart(&shared.context()))?;
-        report_surely(shared, id, WorkState::Succeeded, &server).await?;
-        match (wait(shared, &mut signals, id, Goal::Over, within).await?, failure.take()) {
-            (End::Reached | End::Returned, None) => {
-                return check_workers(shared, group, &server).await;
+        tokio::task::block_in_place(|| daemon::restart(&globals.client_context()))?;
+        report_with_retry(globals, id, WorkState::Succeeded, &server).await?;
+        match (
+            wait(globals, &mut signals, id, MaintenanceGoal::Finished, timeout).await?,
+            failure.take(),
+        ) {
+            (WaitOutcome::Reached | WaitOutcome::Returned, None) => {
+                return check_workers(globals, group, &server).await;
             }
-            (End::Reached | End::Returned, Some(why)) => {
+            (WaitOutcome::Reached | WaitOutcome::Returned, Some(cause)) => {
                 return Err(CommandError {
                     exit: Exit::RolledBack,
                     message: format!(
-                        "the service runs in its earlier units again, because it did not get ready: {why}"
+                        "the service runs in its earlier units again, because it did not get ready: {cause}"
                     ),
                 });
             }
             // A service that has users must not be stopped, as after Ctrl-C or without a quorum.
-            (End::Interrupted(why), None) if !is_ready(shared, group, &server).await => {
-                failure = Some(why.unwrap_or_default())
+            (WaitOutcome::Interrupted(cause), None) if !is_ready(globals, group, &server).await => {
+                failure = Some(cause.unwrap_or_default())
             }
-            (End::Interrupted(why), earlier) => {
-                failure = earlier.or(why);
+            (WaitOutcome::Interrupted(cause), earlier) => {
+                failure = earlier.or(cause);
                 break;
             }
         }
@@ -108,23 +113,23 @@ pub async fn here(
 }
 
 /// Without an answer of the leader, the service may be ready.
-async fn is_ready(shared: &Shared, group: &GroupName, server: &str) -> bool {
-    let Ok(view) = shared.client().rollout(group, &Default::default()).await else { return true };
+async fn is_ready(globals: &GlobalOptions, group: &GroupName, server: &str) -> bool {
+    let Ok(view) = globals.client().rollout(group, &Default::default()).await else { return true };
     view.nodes
         .iter()
         .any(|node| node.name == server && (node.ready_in.is_some() || node.condition.is_none()))
 }
 
 async fn check_workers(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     server: &str,
 ) -> Result<(), CommandError> {
-    match super::settings::view_of(shared, group).await?.worker_failures.remove(server) {
-        Some(why) => Err(CommandError {
+    match super::settings::fetch_group(globals, group).await?.worker_failures.remove(server) {
+        Some(cause) => Err(CommandError {
             exit: Exit::Paused,
             message: format!(
-                "the service is converted, but {why}. For the cause: baton logs -g {group}"
+                "the service is converted, but {cause}. For the cause: baton logs -g {group}"
             ),
         }),
         None => Ok(()),

@@ -4,13 +4,13 @@ use baton_api::exit::CommandError;
 use baton_api::view::{Deployers, MessageLevel, StatusMessage};
 use baton_mesh::trust::credential::Rights;
 
-use crate::options::shared::Shared;
-use crate::provision::preparation::Server;
-use crate::ssh::mesh::{Mesh, Step};
+use crate::options::global::GlobalOptions;
+use crate::provision::servers::ProvisionTarget;
 use crate::ssh::setup::server::replace_key;
-use crate::terminal::output::{Format, is_accepted};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::terminal::output::{OutputFormat, confirm_offer};
 
-fn advice(only: &str, other: &str, login: &str) -> String {
+fn hint_text(only: &str, other: &str, login: &str) -> String {
     format!(
         "only {only} has a key to deploy. So that {other} can deploy while {only} is down: baton key new {other} --all-services --all-groups | \
          baton --ssh {login} key use"
@@ -18,61 +18,64 @@ fn advice(only: &str, other: &str, login: &str) -> String {
 }
 
 /// Returns the advice for `baton status`. An older daemon does not know the call.
-pub async fn notice(shared: &Shared) -> Option<StatusMessage> {
-    let deployers = shared.client().deployers().await.ok()?;
+pub async fn status_hint(globals: &GlobalOptions) -> Option<StatusMessage> {
+    let deployers = globals.client().deployers().await.ok()?;
     let other = deployers.without_key.first()?;
     Some(StatusMessage {
         level: MessageLevel::Advice,
-        text: advice(deployers.sole_deployer()?, other, other),
+        text: hint_text(deployers.sole_deployer()?, other, other),
     })
 }
 
 /// Asks whether a new machine is to get a key, if only one server has one. Whoever has that key can run code on all servers, so only
 /// a person's answer gives it, and a command that is `unattended` does not ask. The server that it `replaces` is no member for long,
 /// and does not count.
-pub async fn ask(
-    shared: &Shared,
-    mesh: &Mesh,
+pub async fn confirm_new_key(
+    globals: &GlobalOptions,
+    mesh: &MeshHandle,
     host: &str,
     replaces: Option<&str>,
     unattended: bool,
 ) -> bool {
-    if unattended || shared.output == Format::Json {
+    if unattended || globals.output == OutputFormat::Json {
         return false;
     }
-    let Ok(mut deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return false };
+    let Ok(mut deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
+        return false;
+    };
     if let Some(dead) = replaces {
         deployers.with_key.remove(dead);
         deployers.unknown.remove(dead);
     }
     let name = crate::ssh::without_user(host);
     deployers.sole_deployer().filter(|only| *only != name).is_some_and(|only| {
-        is_accepted(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
+        confirm_offer(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
     })
 }
 
 /// Gives that key to the first of the `new` servers if the person has agreed, and prints the advice otherwise.
-pub async fn offer(
-    shared: &Shared,
-    mesh: &Mesh,
-    new: &[Server],
+pub async fn grant_key_or_hint(
+    globals: &GlobalOptions,
+    mesh: &MeshHandle,
+    new: &[ProvisionTarget],
     is_agreed: bool,
 ) -> Result<(), CommandError> {
-    let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return Ok(()) };
+    let Ok(deployers) = mesh.run_step::<Deployers>(SetupStep::Deployers).await else {
+        return Ok(());
+    };
     let candidate = new.iter().find(|it| deployers.without_key.contains(&it.name));
-    let Some((only, Server { name, access: Mesh::There(server), .. })) =
+    let Some((only, ProvisionTarget { name, access: MeshHandle::Ssh(server), .. })) =
         deployers.sole_deployer().zip(candidate)
     else {
         return Ok(());
     };
     if !is_agreed || new.first().is_some_and(|first| first.name != *name) {
-        shared.tell(|| advice(only, name, &server.host));
+        globals.print_progress(|| hint_text(only, name, &server.host));
         return Ok(());
     }
     replace_key(mesh, server, Rights::all()).await?;
-    shared.tell(|| format!("{name} can deploy, too"));
-    shared
-        .laptop
-        .as_ref()
-        .map_or(Ok(()), |laptop| laptop.note(|project| project.put_at(1, server.login.clone())))
+    globals.print_progress(|| format!("{name} can deploy, too"));
+    globals.laptop.as_ref().map_or(Ok(()), |laptop| {
+        laptop.update_project(|project| project.insert_entry(1, server.login.clone()))
+    })
 }

@@ -12,17 +12,17 @@ use baton_mesh::trust::token::MeshContacts;
 use baton_mesh::trust::{self, recovery};
 use serde::{Deserialize, Serialize};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{Format, show};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{OutputFormat, show};
 
 /// Keys of a mesh that is about to be founded.
-pub struct Keys {
+pub struct FounderKeys {
     node: NodeId,
     root: SecretKey,
     pub signer: Signer,
 }
 
-impl Keys {
+impl FounderKeys {
     /// Creates the keys. Those without a mesh file are left over from an interrupted attempt. Its recovery key was never shown, and
     /// no mesh depends on them, so this attempt can use them.
     pub fn create(dir: &Path) -> Result<Self, CommandError> {
@@ -41,7 +41,11 @@ impl Keys {
     }
 
     /// Writes the mesh file, and starts the daemon. Returns whether it runs.
-    pub async fn found(self, shared: &Shared, name: MeshName) -> Result<bool, CommandError> {
+    pub async fn create_mesh(
+        self,
+        globals: &GlobalOptions,
+        name: MeshName,
+    ) -> Result<bool, CommandError> {
         let Self { node, root, .. } = self;
         let secret = keys::random_seed().map_err(CommandError::error)?;
         let mesh = MeshFile {
@@ -51,44 +55,44 @@ impl Keys {
             contacts: MeshContacts::default(),
             admitted: true,
         };
-        mesh.store(&shared.data_dir).map_err(CommandError::error)?;
-        let founded = Founded {
+        mesh.store(&globals.data_dir).map_err(CommandError::error)?;
+        let founded = NewMesh {
             mesh: mesh.name.to_string(),
             id: mesh.mesh.to_string(),
             recovery_key: recovery::to_text(&root),
         };
         // Print the recovery key before anything else can fail: it is never shown again.
-        founded.show(shared.output, "this machine");
-        start(shared).await
+        founded.show(globals.output, "this machine");
+        start_daemon(globals).await
     }
 }
 
 /// Result of a founding.
 #[derive(Serialize, Deserialize)]
-pub struct Founded {
+pub struct NewMesh {
     mesh: String,
     id: String,
     recovery_key: String,
 }
 
-impl Founded {
+impl NewMesh {
     /// Prints the recovery key of the mesh, which `founder` has founded.
-    pub fn show(&self, format: Format, founder: &str) {
-        show(format, self, |it| {
+    pub fn show(&self, format: OutputFormat, founder: &str) {
+        show(format, self, |new_mesh| {
             format!(
                 "mesh {}. Recovery key, shown once; keep it off {founder}. If {founder} is lost, `baton recover` needs it:\n\n    {}\n",
-                it.mesh, it.recovery_key
+                new_mesh.mesh, new_mesh.recovery_key
             )
         });
     }
 }
 
 /// Starts the daemon if its unit is installed, and returns whether it runs.
-pub async fn start(shared: &Shared) -> Result<bool, CommandError> {
-    let started = daemon::restart(&shared.context())?;
+pub async fn start_daemon(globals: &GlobalOptions) -> Result<bool, CommandError> {
+    let started = daemon::restart(&globals.client_context())?;
     if started {
         // The next command, such as `baton token`, needs a daemon that answers.
-        daemon::await_admission(&shared.context()).await?;
+        daemon::await_admission(&globals.client_context()).await?;
     }
     Ok(started)
 }

@@ -12,97 +12,98 @@ use baton_files::paths::DATA_DIR;
 use baton_provision::provisioning::undo::{GroupLeftovers, RemainingRoles, undo};
 
 use crate::laptop::relay;
-use crate::options::shared::Shared;
-use crate::provision::lines::is_silent;
-use crate::provision::preparation::{self, RELOAD_PAUSE};
-use crate::provision::settings::LOOK_EVERY;
-use crate::ssh::mesh::Step;
-use crate::terminal::output::{Format, printable, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::provision::servers::{self, RELOAD_PAUSE};
+use crate::provision::settings::POLL_INTERVAL;
+use crate::provision::snippets::is_unreachable;
+use crate::ssh::steps::SetupStep;
+use crate::terminal::output::{OutputFormat, eprint_line, printable};
 
 /// Time for the daemon to learn of the removal, and to start again without the group.
-const KNOWN_WITHIN: Duration = Duration::from_secs(20);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Undoes the preparation of this server for each role that is not `wanted`, once its own daemon knows that the mesh no longer has that.
-pub async fn undo_here(
-    shared: &Shared,
+/// Undoes the preparation of this server for each role that is not `keep`, once its own daemon knows that the mesh no longer has that.
+pub async fn undo_local(
+    globals: &GlobalOptions,
     group: &GroupName,
-    wanted: RemainingRoles,
+    keep: RemainingRoles,
 ) -> Result<GroupLeftovers, CommandError> {
-    if !is_system_node(shared) {
+    if !is_system_node(globals) {
         return Err(CommandError::refused(format!(
             "only root undoes a preparation, and only for the node in {DATA_DIR}"
         )));
     }
-    let (began, mut stays) = (Instant::now(), None);
-    while shared.data_dir.join("mesh").exists() {
-        match roles_here(shared, group).await {
+    let (started, mut remaining) = (Instant::now(), None);
+    while globals.data_dir.join("mesh").exists() {
+        match local_roles(globals, group).await {
             Ok(roles) => {
-                stays = roles.map(|roles| RemainingRoles {
-                    service: roles.service || wanted.service,
-                    frontend: roles.frontend || wanted.frontend,
-                    builds: roles.builds || wanted.builds,
+                remaining = roles.map(|roles| RemainingRoles {
+                    service: roles.service || keep.service,
+                    frontend: roles.frontend || keep.frontend,
+                    builds: roles.builds || keep.builds,
                 });
                 break;
             }
-            Err(failed) if began.elapsed() > KNOWN_WITHIN => return Err(failed),
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(failed) if started.elapsed() > REMOVAL_TIMEOUT => return Err(failed),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
-    if stays.is_some_and(|stays| stays.service && stays.frontend) {
+    if remaining.is_some_and(|remaining| remaining.service && remaining.frontend) {
         return Err(CommandError::refused(format!(
             "the mesh has {group}. Remove it first: baton group remove {group}"
         )));
     }
-    tokio::task::block_in_place(|| undo(group, stays)).map_err(CommandError::error)
+    tokio::task::block_in_place(|| undo(group, remaining)).map_err(CommandError::error)
 }
 
 /// Returns the roles that the mesh has for this server; `None` if the group is gone.
-pub async fn roles_here(
-    shared: &Shared,
+pub async fn local_roles(
+    globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<Option<RemainingRoles>, CommandError> {
-    let (status, nodes) = (shared.client().status().await?, shared.client().nodes().await?);
-    let is_settled = |own: &&String| {
+    let (status, nodes) = (globals.client().status().await?, globals.client().nodes().await?);
+    let is_settled = |local_name: &&String| {
         status.leader.is_some()
-            && status.uncleared.get(group.as_str()).is_none_or(|left| !left.contains(*own))
+            && status.uncleared.get(group.as_str()).is_none_or(|left| !left.contains(*local_name))
     };
-    let own = status.node.as_ref().filter(is_settled);
-    let own = own.ok_or_else(|| {
+    let local_name = status.node.as_ref().filter(is_settled);
+    let local_name = local_name.ok_or_else(|| {
         CommandError::refused(format!(
             "the service of {group} is not known to have stopped here: baton status"
         ))
     })?;
-    let is_member = nodes
-        .iter()
-        .any(|node| node.name == *own && node.groups.iter().any(|name| name == group.as_str()));
+    let is_member = nodes.iter().any(|node| {
+        node.name == *local_name && node.groups.iter().any(|name| name == group.as_str())
+    });
     Ok(status.group(group).map(|view| {
         let (settings, service) =
-            (&view.settings, is_member || view.settings.servers.contains(own));
+            (&view.settings, is_member || view.settings.servers.contains(local_name));
         RemainingRoles {
             service,
-            frontend: settings.balancers.contains(own) || (service && settings.behind.is_some()),
-            builds: settings.builder.as_ref() == Some(own),
+            frontend: settings.balancers.contains(local_name)
+                || (service && settings.behind.is_some()),
+            builds: settings.builder.as_ref() == Some(local_name),
         }
     }))
 }
 
 /// Whether this server has a balancer for a group that does not name it, so that an undo would take it away.
-pub fn balances_unnamed(status: &MeshStatus, group: &GroupName) -> bool {
-    status.group(group).zip(status.node.as_ref()).is_some_and(|(view, own)| {
-        view.watchers.contains(own)
-            && !view.settings.balancers.contains(own)
+pub fn is_unlisted_balancer(status: &MeshStatus, group: &GroupName) -> bool {
+    status.group(group).zip(status.node.as_ref()).is_some_and(|(view, local_name)| {
+        view.watchers.contains(local_name)
+            && !view.settings.balancers.contains(local_name)
             && view.settings.behind.is_none()
     })
 }
 
 /// Whether this command has the node that owns the files of the system. One with another data directory has prepared nothing.
-pub fn is_system_node(shared: &Shared) -> bool {
-    shared.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root()
+pub fn is_system_node(globals: &GlobalOptions) -> bool {
+    globals.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root()
 }
 
 /// Undoes the preparation of one server after the other, and names the command for each one where that fails.
-pub async fn undo_on(
-    shared: &Shared,
+pub async fn undo_on_servers(
+    globals: &GlobalOptions,
     status: &MeshStatus,
     group: &GroupName,
     servers: &BTreeSet<String>,
@@ -113,27 +114,27 @@ pub async fn undo_on(
             tokio::time::sleep(RELOAD_PAUSE).await;
         }
         let undone = async {
-            if is_silent(status, server) {
+            if is_unreachable(status, server) {
                 return Err(CommandError::error(format!("{server} is silent")));
             }
-            preparation::enter(shared, server)
+            servers::connect(globals, server)
                 .await?
-                .take::<GroupLeftovers>(Step::Undo(group.clone()))
+                .run_step::<GroupLeftovers>(SetupStep::Undo(group.clone()))
                 .await
         };
         let undone = undone.await;
         has_reloaded = undone.as_ref().is_ok_and(|kept| kept.has_reloaded);
         match undone {
-            Ok(kept) if shared.output == Format::Text => {
-                shared.tell(|| printable(&in_words(server, &kept)).into_owned())
+            Ok(kept) if globals.output == OutputFormat::Text => {
+                globals.print_progress(|| printable(&describe_kept(server, &kept)).into_owned())
             }
-            Ok(kept) => tell_line(&printable(&in_words(server, &kept))),
+            Ok(kept) => eprint_line(&printable(&describe_kept(server, &kept))),
             Err(failed) => {
                 let fix = Fix::undo_preparation(group).on(server).hint("to finish");
-                tell_line(&printable(&format!(
+                eprint_line(&printable(&format!(
                     "warning: {server} may still have files of {group}: {}\n{}",
                     failed.message,
-                    fix.to_text(relay::reader())
+                    fix.to_text(relay::shell_context())
                 )));
             }
         }
@@ -141,7 +142,7 @@ pub async fn undo_on(
 }
 
 /// Lists what stays.
-pub fn in_words(server: &str, kept: &GroupLeftovers) -> String {
+pub fn describe_kept(server: &str, kept: &GroupLeftovers) -> String {
     let lists = [("data", &kept.data), ("your own", &kept.own), ("packages", &kept.packages)];
     let lines = Vec::from_iter(
         lists

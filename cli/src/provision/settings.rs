@@ -16,32 +16,32 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::laptop::relay;
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, tell_line};
-use crate::views::causes::Causes;
+use crate::terminal::output::{eprint_line, print_done};
+use crate::views::causes::DelayCauses;
 
 /// Time for servers to take up a group, for which their daemons start again.
-const JOINED_WITHIN: Duration = Duration::from_secs(40);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Time for which a new server may be down before it is named as failed. A release has a minute to get ready by default.
-const DOWN_AT_MOST: Duration = Duration::from_secs(120);
+const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The same once its service is known to fail. Its restarts take half a minute.
-const FAILS_AT_MOST: Duration = Duration::from_secs(40);
+const FAILING_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The same while it lacks lines or storage. It compares itself anew within this time.
-const HELD_AT_MOST: Duration = Duration::from_secs(8);
+const HELD_BACK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Time for new servers to fetch the release and to prove it.
-const SERVING_WITHIN: Duration = Duration::from_secs(3600);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Pause between two looks at the servers.
-pub const LOOK_EVERY: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options about the rollout of a change.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Activation {
+pub struct SettingsRolloutOptions {
     /// Restart nothing now. The next deployment or `baton restart` brings the change.
     #[arg(long)]
     no_restart: bool,
@@ -56,7 +56,7 @@ pub struct Activation {
     timeout: Duration,
 }
 
-impl Activation {
+impl SettingsRolloutOptions {
     /// Returns the options for a change that waits for a later one.
     pub fn deferred(self) -> Self {
         Self { no_restart: true, ..self }
@@ -65,17 +65,17 @@ impl Activation {
     /// Changes settings, and follows their rollout.
     pub async fn change(
         &self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         group: &GroupName,
         request: SettingsRequest,
     ) -> CommandResult {
         let Self { no_restart, no_error_guard, no_wait, timeout } = *self;
         let (context, request) = (
-            shared.context(),
+            globals.client_context(),
             SettingsRequest { no_restart, no_error_guard, person: user_name(), ..request },
         );
         if !no_restart && !request.dry_run {
-            check_databases(shared, group, &request).await?;
+            check_databases(globals, group, &request).await?;
         }
         let SettingsChangeResponse { changed, rollout } = context
             .client
@@ -92,7 +92,7 @@ impl Activation {
                 format!("{verb} {}", Vec::from_iter(names.into_iter().cloned()).join(", "))
             })
         };
-        let mut words = match Vec::from_iter(
+        let mut message = match Vec::from_iter(
             [(if request.undo { "restore" } else { "set" }, set), ("unset", unset)]
                 .into_iter()
                 .filter_map(part),
@@ -112,45 +112,45 @@ impl Activation {
                 .without_effect
                 .iter()
                 .chain(&override_warning(group.as_str(), names))
-                .for_each(|it| tell_line(&format!("warning: {it}")));
+                .for_each(|it| eprint_line(&format!("warning: {it}")));
         }
-        let view = view_of(shared, group).await?;
+        let view = fetch_group(globals, group).await?;
         // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
         let has_no_servers = view.settings.defined
             && view.settings.servers.is_empty()
             && view.serving == Some(0)
             && view.states.values().all(|it| *it == ServiceState::Silent);
         if rollout.is_some() && !no_wait && !has_no_servers {
-            shared.tell(|| words);
+            globals.print_progress(|| message);
             return wait(&context, group, rollout, timeout).await;
         }
         if rollout.is_some() && has_no_servers {
-            words += &format!(
+            message += &format!(
                 "\nthe servers get the change once they are named: baton group create {group} --servers SERVER,…"
             );
         } else if rollout.is_some() {
-            words += &format!(
+            message += &format!(
                 "\nthe rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
             );
         } else if request.dry_run {
-            words += "\nnothing was changed";
+            message += "\nnothing was changed";
         } else if retry_command(&view).is_some()
             && (request.build == Some(true) || request.build_only)
         {
-            words += "\nthe last rollout has failed. To build with these settings, deploy the project again";
+            message += "\nthe last rollout has failed. To build with these settings, deploy the project again";
         } else if let Some(retry) = retry_command(&view) {
-            words += &format!(
+            message += &format!(
                 "\nthe last rollout has failed. To try it again with these settings: {retry}"
             );
         } else if !view.settings.pending.is_empty() {
-            words += &format!(
+            message += &format!(
                 "\nthe next deployment brings the change. To apply it now: baton restart -g {group}"
             );
         }
-        done(
-            shared.output,
+        print_done(
+            globals.output,
             json!({"group": group, "changed": changed, "rollout": rollout}),
-            &words,
+            &message,
         );
         Ok(Exit::Done)
     }
@@ -164,13 +164,13 @@ pub fn retry_command(view: &GroupView) -> Option<String> {
 
 /// Treats the restart for a change like a deployment, if it would discard a database in a container. An undo is never refused.
 async fn check_databases(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     request: &SettingsRequest,
 ) -> Result<(), CommandError> {
-    let client = shared.client();
+    let client = globals.client();
     // Without an answer, the change itself says what is wrong.
-    let Ok(view) = view_of(shared, group).await else { return Ok(()) };
+    let Ok(view) = fetch_group(globals, group).await else { return Ok(()) };
     if request.build_only || view.rollout.is_some_and(|state| !state.is_finished()) {
         return Ok(());
     }
@@ -178,42 +178,45 @@ async fn check_databases(
     if plan.discarded.is_none() && plan.lost_data.is_empty() {
         return Ok(());
     }
-    let trial = client
+    let dry_run_result = client
         .change_settings(&group, &SettingsRequest { dry_run: true, ..request.clone() })
         .await?;
-    if trial.changed.is_empty() && view.settings.pending.is_empty() {
+    if dry_run_result.changed.is_empty() && view.settings.pending.is_empty() {
         return Ok(());
     }
-    if let Some(why) = plan.discarded.as_ref().filter(|_| !request.undo) {
+    if let Some(reason) = plan.discarded.as_ref().filter(|_| !request.undo) {
         return Err(CommandError::refused(format!(
-            "{why}\nNothing was changed. To set values without a restart, add --no-restart"
+            "{reason}\nNothing was changed. To set values without a restart, add --no-restart"
         )));
     }
     plan.discarded
         .iter()
         .chain(&plan.lost_data)
-        .for_each(|loss| tell_line(&format!("warning: {loss}")));
+        .for_each(|loss| eprint_line(&format!("warning: {loss}")));
     Ok(())
 }
 
 /// Warns of the settings that have no effect on some servers, and of files that users will miss.
-pub async fn warn_of_effects(shared: &Shared, group: &GroupName) {
+pub async fn warn_of_effects(globals: &GlobalOptions, group: &GroupName) {
     // An older daemon has no answer, and each deployment repeats the warning.
-    let effects = shared.client().effects(&group).await.unwrap_or_default();
+    let effects = globals.client().effects(&group).await.unwrap_or_default();
     effects
         .without_effect
         .iter()
         .chain(&effects.unshared)
-        .for_each(|it| tell_line(&format!("warning: {it}")));
+        .for_each(|it| eprint_line(&format!("warning: {it}")));
 }
 
 /// Returns a group as the leader sees it.
-pub async fn view_of(shared: &Shared, group: &GroupName) -> Result<GroupView, CommandError> {
-    view_among(shared.client().groups().await?, group)
+pub async fn fetch_group(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<GroupView, CommandError> {
+    find_group(globals.client().groups().await?, group)
 }
 
 /// Returns one of these groups.
-pub fn view_among(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
+pub fn find_group(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView, CommandError> {
     let found = groups.into_iter().find(|it| it.name == group.as_str());
     found.ok_or_else(|| {
         CommandError::refused(format!("there is no group {group}; to list them: baton group list"))
@@ -222,11 +225,11 @@ pub fn view_among(groups: Vec<GroupView>, group: &GroupName) -> Result<GroupView
 
 /// Waits until servers have taken up a group, and until a leader is known again. The daemon here may be one of them.
 pub async fn await_joined(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     servers: &[NodeName],
 ) -> Result<(), CommandError> {
-    let (client, until) = (shared.client(), Instant::now() + JOINED_WITHIN);
+    let (client, deadline) = (globals.client(), Instant::now() + JOIN_TIMEOUT);
     let mut missing = servers.iter().map(NodeName::to_string).collect_set();
     loop {
         for node in client.nodes().await.unwrap_or_default() {
@@ -237,7 +240,7 @@ pub async fn await_joined(
         if missing.is_empty() && client.status().await.is_ok_and(|it| it.silent.is_some()) {
             return Ok(());
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             let message = match Vec::from_iter(missing).join(", ") {
                 none if none.is_empty() => "the mesh has no leader: baton doctor".to_owned(),
                 missing => format!(
@@ -247,59 +250,64 @@ pub async fn await_joined(
             };
             return Err(CommandError { exit: Exit::Paused, message });
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits until servers run the release of their group and get users, and returns what to tell about them.
 pub async fn await_serving(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     servers: &[NodeName],
 ) -> Result<String, CommandError> {
     let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
-    let (mut down_since, until) = (None, Instant::now() + SERVING_WITHIN);
-    let (mut causes, mut failing_since, mut held_since) = (Causes::default(), None, None);
+    let (mut down_since, deadline) = (None, Instant::now() + SERVING_TIMEOUT);
+    let (mut causes, mut failing_since, mut held_since) = (DelayCauses::default(), None, None);
     loop {
-        let status = shared.client().status().await.ok().filter(|it| it.silent.is_some());
-        let view = status.and_then(|it| it.groups.into_iter().find(|it| it.name == group.as_str()));
+        let status = globals.client().status().await.ok().filter(|it| it.silent.is_some());
+        let view = status.and_then(|current| {
+            current.groups.into_iter().find(|candidate| candidate.name == group.as_str())
+        });
         let is_down = |name: &&String| {
-            view.as_ref().is_none_or(|it| {
-                matches!(it.states.get(*name), Some(ServiceState::Down | ServiceState::Silent))
+            view.as_ref().is_none_or(|group_view| {
+                matches!(
+                    group_view.states.get(*name),
+                    Some(ServiceState::Down | ServiceState::Silent)
+                )
             })
         };
         let down = Vec::from_iter(names.iter().filter(is_down).cloned());
         down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
         if let Some(view) = view {
             let held = view.held.iter().filter(|(name, _)| names.contains(name));
-            let held =
-                Vec::from_iter(held.filter_map(|(name, lack)| {
-                    rules::held_back_problem(group.as_str(), name, lack)
-                }));
+            let held = Vec::from_iter(held.filter_map(|(name, missing)| {
+                rules::held_back_problem(group.as_str(), name, missing)
+            }));
             held_since = held_since.or(Some(Instant::now())).filter(|_| !held.is_empty());
-            if held_since.is_some_and(|since| since.elapsed() >= HELD_AT_MOST) {
-                let lines =
-                    Vec::from_iter(held.iter().flat_map(|finding| finding.lines(relay::reader())));
+            if held_since.is_some_and(|since| since.elapsed() >= HELD_BACK_TIMEOUT) {
+                let lines = Vec::from_iter(
+                    held.iter().flat_map(|problem| problem.lines(relay::shell_context())),
+                );
                 return Err(CommandError { exit: Exit::Paused, message: lines.join("\n") });
             }
-            let mut obstacles = view.obstacles.iter().filter(|(name, _)| names.contains(name));
+            let mut blockers = view.obstacles.iter().filter(|(name, _)| names.contains(name));
             for name in &names {
                 // A service that is ready may still wait for a balancer.
                 let out = view.unavailable.get(name).filter(|_| down.contains(name));
-                let cause = view.obstacles.get(name).map(|obstacle| &obstacle.cause).or(out);
+                let cause = view.obstacles.get(name).map(|blocker| &blocker.cause).or(out);
                 causes
-                    .news(name, cause.map(String::as_str))
+                    .update(name, cause.map(String::as_str))
                     .into_iter()
-                    .for_each(|it| shared.tell(|| it));
+                    .for_each(|it| globals.print_progress(|| it));
             }
-            if let Some((name, obstacle)) =
-                obstacles.find(|(_, it)| it.outlook != BlockerOutlook::Starting)
-                && (failing_since.get_or_insert_with(Instant::now).elapsed() >= FAILS_AT_MOST
-                    || obstacle.outlook == BlockerOutlook::GivenUp)
+            if let Some((name, blocker)) =
+                blockers.find(|(_, it)| it.outlook != BlockerOutlook::Starting)
+                && (failing_since.get_or_insert_with(Instant::now).elapsed() >= FAILING_TIMEOUT
+                    || blocker.outlook == BlockerOutlook::GivenUp)
             {
                 let message = format!(
                     "{group} is not in service yet on {name}: {}\nMend that. For the next step: baton doctor",
-                    obstacle.cause
+                    blocker.cause
                 );
                 return Err(CommandError { exit: Exit::Paused, message });
             }
@@ -322,7 +330,7 @@ pub async fn await_serving(
                 return Ok(format!("{servers} {runs} {version}{}", balancers.unwrap_or_default()));
             }
         }
-        if down_since.is_some_and(|it| it.elapsed() >= DOWN_AT_MOST) || Instant::now() >= until {
+        if down_since.is_some_and(|it| it.elapsed() >= DOWN_TIMEOUT) || Instant::now() >= deadline {
             let late = if down.is_empty() { names } else { down };
             return Err(CommandError {
                 exit: Exit::Paused,
@@ -332,6 +340,6 @@ pub async fn await_serving(
                 ),
             });
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

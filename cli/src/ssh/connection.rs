@@ -14,31 +14,31 @@ use tempfile::TempDir;
 
 use super::login::Login;
 use super::shell::for_any_shell;
-use super::sudo::{Found, PROBE};
-use super::{NO_CONNECTION, OPTIONS, caller, ssh};
+use super::sudo::{LOGIN_PROBE_SCRIPT, LoginProbe};
+use super::{COMMON_OPTIONS, CONNECTION_FAILED_CODE, ssh, sudo_user};
 
 /// Bytes that the start files of a login may print.
 const NOISE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Time in which the process of a lost connection ends, after that of a command has.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
+const MASTER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Process of `ssh` that holds a connection. It ends with this process, whose pipe is its input.
 #[derive(Debug)]
-pub struct Connection {
+pub struct SshMaster {
     master: Mutex<Child>,
     /// Private directory of its socket.
     directory: TempDir,
 }
 
 /// Returns whether a person sees questions.
-pub fn may_ask() -> bool {
+pub fn can_prompt() -> bool {
     io::stderr().is_terminal()
 }
 
-impl Connection {
+impl SshMaster {
     /// Logs in. The user's own configuration decides about unknown host keys. Blocks.
-    pub fn open(login: &Login) -> Result<(Self, Found), CommandError> {
+    pub fn open(login: &Login) -> Result<(Self, LoginProbe), CommandError> {
         let failed = |error: io::Error| {
             CommandError::error(format!("{}: ssh cannot be run: {error}", login.host))
         };
@@ -48,12 +48,12 @@ impl Connection {
             .stdout
             .as_mut()
             .into_iter()
-            .flat_map(|it| BufReader::new(it.take(NOISE_BYTES_MAX)).split(b'\n'));
-        if let Some(found) =
-            output.find_map(|line| Found::in_line(&String::from_utf8_lossy(&line.ok()?)))
+            .flat_map(|stdout| BufReader::new(stdout.take(NOISE_BYTES_MAX)).split(b'\n'));
+        if let Some(probe) =
+            output.find_map(|line| LoginProbe::parse_line(&String::from_utf8_lossy(&line.ok()?)))
         {
             drop(output);
-            return Ok((connection, found));
+            return Ok((connection, probe));
         }
         drop(output);
         drop(master.stdout.take());
@@ -61,21 +61,30 @@ impl Connection {
         let errors =
             fs::read_to_string(connection.directory.path().join("errors")).unwrap_or_default();
         match code {
-            Some(NO_CONNECTION) => Err(CommandError::error(login.explain(&errors))),
-            _ => Ok((connection, Found::nothing(&errors))),
+            Some(CONNECTION_FAILED_CODE) => {
+                Err(CommandError::error(login.explain_failure(&errors)))
+            }
+            _ => Ok((connection, LoginProbe::from_stderr(&errors))),
         }
     }
 
     fn start(login: &Login) -> io::Result<Self> {
         // Not in TMPDIR: the path of a socket has about 100 bytes at most.
         let directory = access::temporary_directory("/tmp", "baton-ssh-")?;
-        let owner = caller().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
+        let owner = sudo_user().and_then(|_| std::env::var("SUDO_UID").ok()?.parse().ok());
         std::os::unix::fs::chown(&directory, owner, None)?;
         let mut ssh = ssh();
         ssh.args(["-oControlMaster=yes", "-oControlPersist=no", "-oClearAllForwardings=yes", "-S"])
             .arg(directory.path().join("socket"));
-        ssh.args((!may_ask()).then_some("-oBatchMode=yes")).args(OPTIONS).args(login.options());
-        ssh.args(["-T", "--", &login.destination, &for_any_shell(&format!("{PROBE}exec cat"))]);
+        ssh.args((!can_prompt()).then_some("-oBatchMode=yes"))
+            .args(COMMON_OPTIONS)
+            .args(login.options());
+        ssh.args([
+            "-T",
+            "--",
+            &login.destination,
+            &for_any_shell(&format!("{LOGIN_PROBE_SCRIPT}exec cat")),
+        ]);
         ssh.stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(FileAccess::Private.create_file(directory.path().join("errors"))?);
@@ -99,28 +108,28 @@ impl Connection {
     }
 
     /// Lets a port of this machine lead to an address on the server. Returns whether the port was free.
-    pub fn forward(&self, here: SocketAddr, there: SocketAddr) -> bool {
+    pub fn forward(&self, local: SocketAddr, target: SocketAddr) -> bool {
         let mut ssh = ssh();
-        ssh.args(["-F", "/dev/null", "-O", "forward", "-L", &format!("{here}:{there}"), "-S"])
+        ssh.args(["-F", "/dev/null", "-O", "forward", "-L", &format!("{local}:{target}"), "-S"])
             .arg(self.directory.path().join("socket"));
         ssh.arg("server").output().is_ok_and(|it| it.status.success())
     }
 
     /// Returns whether the connection has ended, or ends in a moment.
     pub fn is_lost(&self) -> bool {
-        let (mut master, begun) =
+        let (mut master, started) =
             (self.master.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         while matches!(master.try_wait(), Ok(None)) {
-            if begun.elapsed() >= ENDS_WITHIN {
+            if started.elapsed() >= MASTER_EXIT_TIMEOUT {
                 return false;
             }
-            std::thread::sleep(ENDS_WITHIN / 50);
+            std::thread::sleep(MASTER_EXIT_TIMEOUT / 50);
         }
         true
     }
 }
 
-impl Drop for Connection {
+impl Drop for SshMaster {
     fn drop(&mut self) {
         let master = self.master.get_mut().unwrap_or_else(PoisonError::into_inner);
         // By this signal, `ssh` also ends a proxy, and `runuser` passes it on. These calls fail if it has ended already.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ssh::{caller, last_line, quoted, without_user};
+use crate::ssh::{last_line, shell_quote, sudo_user, without_user};
 
 /// Part of the message about a server whose host key is not known.
 pub const UNKNOWN_HOST_KEY: &str = "the host key is not known here";
@@ -11,7 +11,7 @@ pub const UNKNOWN_HOST_KEY: &str = "the host key is not known here";
 const KEY_FILE_MISSING: &str = "not accessible: No such file";
 
 /// Command that asks about a new host key and stores it for all users, whatever `~/.ssh/config` says.
-const STORING_SSH: &str =
+const ACCEPT_HOST_KEY_COMMAND: &str =
     "ssh -o StrictHostKeyChecking=ask -o UserKnownHostsFile=/etc/ssh/ssh_known_hosts";
 
 /// Arguments with which `ssh` logs in to a server.
@@ -45,47 +45,48 @@ impl Login {
     /// Returns the command with which a person can log in.
     pub fn command(&self) -> String {
         let is_plain = |c: char| c.is_alphanumeric() || "@%+=:,./~_-".contains(c);
-        let word = |word: String| if word.chars().all(is_plain) { word } else { quoted(&word) };
+        let word =
+            |word: String| if word.chars().all(is_plain) { word } else { shell_quote(&word) };
         let options = self.options().into_iter().chain([self.destination.clone()]);
         format!("ssh {}", options.map(word).collect::<Vec<_>>().join(" "))
     }
 
     /// Returns the name of the server in the file `known_hosts`.
-    fn known_as(&self) -> String {
+    fn known_hosts_name(&self) -> String {
         let address = without_user(&self.destination);
         match self.port {
             None | Some(22) => address.to_owned(),
-            Some(port) => quoted(&format!("[{address}]:{port}")),
+            Some(port) => shell_quote(&format!("[{address}]:{port}")),
         }
     }
 
     /// Explains why there is no connection, and names the command that helps.
-    pub fn explain(&self, stderr: &str) -> String {
-        let (host, log_in) = (&self.host, self.command());
+    pub fn explain_failure(&self, stderr: &str) -> String {
+        let (host, login_command) = (&self.host, self.command());
         if stderr.contains("HOST IDENTIFICATION HAS CHANGED") {
             return format!(
                 "{host}: the server has another host key than before. If it was installed anew, forget the old key \
-                 (ssh-keygen -R {}), and accept the new one ({log_in}). If not, somebody may be in between",
-                self.known_as()
+                 (ssh-keygen -R {}), and accept the new one ({login_command}). If not, somebody may be in between",
+                self.known_hosts_name()
             );
         }
         if stderr.contains("Host key verification failed") {
-            let storing = log_in.replacen("ssh", STORING_SSH, 1);
+            let storing = login_command.replacen("ssh", ACCEPT_HOST_KEY_COMMAND, 1);
             return format!(
-                "{host}: {UNKNOWN_HOST_KEY}. Compare it with the server's own, and accept it: {log_in}. \
+                "{host}: {UNKNOWN_HOST_KEY}. Compare it with the server's own, and accept it: {login_command}. \
                  If ssh does not ask, or is set up to store no keys: {storing}"
             );
         }
-        let why = last_line(stderr).trim_end_matches('.');
+        let reason = last_line(stderr).trim_end_matches('.');
         if !stderr.contains("Permission denied") {
-            return format!("{host}: there is no connection: {why}. Try it: {log_in}");
+            return format!("{host}: there is no connection: {reason}. Try it: {login_command}");
         }
         let missing = self.key_file.as_ref().filter(|_| stderr.contains(KEY_FILE_MISSING));
         let advice = match missing {
             Some(file) => format!(
                 "The key {file} is not on this server: log in here with ssh -A to use the keys of your own machine"
             ),
-            None if caller().is_none() => {
+            None if sudo_user().is_none() => {
                 "baton uses your own keys, agent and ~/.ssh/config".to_owned()
             }
             None => {
@@ -93,7 +94,7 @@ impl Login {
                     .to_owned()
             }
         };
-        format!("{host}: the server refuses the login: {why}. Try it: {log_in}. {advice}")
+        format!("{host}: the server refuses the login: {reason}. Try it: {login_command}. {advice}")
     }
 }
 
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     fn explain(destination: &str, stderr: &str) -> String {
-        Login::from(destination).explain(stderr)
+        Login::from(destination).explain_failure(stderr)
     }
 
     #[test]
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_are_told_in_the_words_of_ssh() {
+    fn other_failures_quote_the_message_of_ssh() {
         let timeout = "ssh: connect to host web2 port 22: Connection timed out\r\n\r\n";
         let expected = "web2: there is no connection: ssh: connect to host web2 port 22: Connection timed out. \
                         Try it: ssh web2";
@@ -131,22 +132,24 @@ mod tests {
     }
 
     #[test]
-    fn the_port_and_the_key_of_a_login_are_in_every_command_that_helps() {
+    fn suggested_commands_include_port_and_key_file() {
         let login = Login {
             host: "web2".to_owned(),
             destination: "admin@10.0.0.12".to_owned(),
             port: Some(2222),
             key_file: Some("~/.ssh/shop key".to_owned()),
         };
-        let log_in = "ssh -p 2222 -i '~/.ssh/shop key' admin@10.0.0.12";
-        let timeout = login.explain("ssh: connect to host 10.0.0.12 port 2222: timed out\n");
-        assert!(timeout.ends_with(log_in), "{timeout}");
-        let changed = login.explain("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n");
+        let login_command = "ssh -p 2222 -i '~/.ssh/shop key' admin@10.0.0.12";
+        let timeout =
+            login.explain_failure("ssh: connect to host 10.0.0.12 port 2222: timed out\n");
+        assert!(timeout.ends_with(login_command), "{timeout}");
+        let changed =
+            login.explain_failure("@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\n");
         assert!(changed.contains("(ssh-keygen -R '[10.0.0.12]:2222')"), "{changed}");
-        assert!(changed.contains(log_in), "{changed}");
+        assert!(changed.contains(login_command), "{changed}");
         let no_key = "Warning: Identity file /root/.ssh/shop key not accessible: No such file or directory.\n\
                       admin@10.0.0.12: Permission denied (publickey).\n";
-        let no_key = login.explain(no_key);
+        let no_key = login.explain_failure(no_key);
         assert!(no_key.contains("The key ~/.ssh/shop key is not on this server"), "{no_key}");
     }
 }

@@ -2,10 +2,10 @@
 
 mod connection;
 pub mod login;
-pub mod mesh;
 mod progress;
 pub mod setup;
 pub mod shell;
+pub mod steps;
 mod sudo;
 
 use std::fs::File;
@@ -15,17 +15,17 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use baton_api::exit::{CommandError, Exit};
 use baton_host::kernel::CAN_SERVE;
-use connection::Connection;
+use connection::SshMaster;
 use login::Login;
 use serde::de::DeserializeOwned;
-use sudo::Root;
+use sudo::RootAccess;
 
 /// Options that keep `ssh` from asking questions, and from trusting an unknown server.
-const UNATTENDED: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
+const BATCH_OPTIONS: [&str; 2] = ["-oBatchMode=yes", "-oStrictHostKeyChecking=yes"];
 
 /// Options that keep `ssh` from waiting for ever, from running a command of the user's configuration instead, and from taking the `~` at
 /// the beginning of a secret for a key of its own.
-const OPTIONS: [&str; 5] = [
+const COMMON_OPTIONS: [&str; 5] = [
     "-oEscapeChar=none",
     "-oConnectTimeout=10",
     "-oServerAliveInterval=10",
@@ -34,13 +34,13 @@ const OPTIONS: [&str; 5] = [
 ];
 
 /// Exit code of `ssh` if the connection has failed. All others are those of the remote command.
-pub const NO_CONNECTION: i32 = 255;
+pub const CONNECTION_FAILED_CODE: i32 = 255;
 
 /// Search path of root. A login over ssh may lack the directories that `dpkg` needs.
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const ROOT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Checks that `ssh` cannot take the text for an option.
-pub fn destination(text: &str) -> Result<String, String> {
+pub fn parse_destination(text: &str) -> Result<String, String> {
     match text.is_empty() || text.starts_with('-') {
         true => Err("this is not a server: write HOST or USER@HOST, as for ssh".to_owned()),
         false => Ok(text.to_owned()),
@@ -49,117 +49,126 @@ pub fn destination(text: &str) -> Result<String, String> {
 
 /// Server on which commands run as root.
 #[derive(Debug)]
-pub struct Remote {
+pub struct SshSession {
     /// Name of the server in messages.
     pub host: String,
     pub login: Login,
-    root: Root,
+    root: RootAccess,
     /// Connection that all commands share; without it, each has its own.
-    connection: Option<Connection>,
+    connection: Option<SshMaster>,
     /// Whether systemd had stopped baton's daemon at the login.
-    pub is_stopped: bool,
+    pub is_daemon_stopped: bool,
 }
 
 /// Standard input of a remote command.
 pub enum Input<'a> {
-    Nothing,
+    Empty,
     /// Text, such as a token. No list of processes shows it.
     Text(&'a str),
     File(File),
 }
 
 /// Result of a remote command.
-pub struct Ended {
+pub struct ScriptOutput {
     pub succeeded: bool,
     status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Ended {
-    pub fn of(output: &Output) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(shell::own(bytes)).into_owned();
+impl ScriptOutput {
+    pub fn from_output(output: &Output) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(shell::script_output(bytes)).into_owned();
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         Self { succeeded: output.status.success(), status: output.status, stdout, stderr }
     }
 
     /// Returns the error of a baton that has failed on `host`, with its exit code.
-    pub fn failure(&self, host: &str) -> CommandError {
-        let why = self.stderr.trim().trim_start_matches("baton: ");
-        let why = if why.is_empty() { "the command was cut off there" } else { why };
+    pub fn to_error(&self, host: &str) -> CommandError {
+        let reason = self.stderr.trim().trim_start_matches("baton: ");
+        let reason = if reason.is_empty() { "the command was cut off there" } else { reason };
         let exit = Some(Exit::from_status(self.status)).filter(|it| *it != Exit::Done);
-        CommandError { message: format!("{host}: {why}"), exit: exit.unwrap_or(Exit::Error) }
+        CommandError { message: format!("{host}: {reason}"), exit: exit.unwrap_or(Exit::Error) }
     }
 }
 
-impl Remote {
+impl SshSession {
     /// Logs in once, to see whether commands can run as root. Asks nothing.
-    pub fn connect(login: impl Into<Login>) -> Result<Self, CommandError> {
+    pub fn connect_unattended(login: impl Into<Login>) -> Result<Self, CommandError> {
         let login = login.into();
         let mut remote = Self {
             host: login.host.clone(),
             login,
-            root: Root::Is,
+            root: RootAccess::AlreadyRoot,
             connection: None,
-            is_stopped: false,
+            is_daemon_stopped: false,
         };
-        let ended = remote.finish(remote.ssh(sudo::PROBE, "-T"), None, Input::Nothing)?;
-        let found = ended
+        let result = remote.run_to_completion(
+            remote.ssh(sudo::LOGIN_PROBE_SCRIPT, "-T"),
+            None,
+            Input::Empty,
+        )?;
+        let probe = result
             .stdout
             .lines()
-            .find_map(sudo::Found::in_line)
-            .unwrap_or_else(|| sudo::Found::nothing(&ended.stderr));
-        remote.root = found.root(&remote.login, false)?;
+            .find_map(sudo::LoginProbe::parse_line)
+            .unwrap_or_else(|| sudo::LoginProbe::from_stderr(&result.stderr));
+        remote.root = probe.root_access(&remote.login, false)?;
         Ok(remote)
     }
 
     /// Opens one connection for all commands. At a terminal, `ssh` and `sudo` may ask the person.
     pub fn open(login: Login) -> Result<Self, CommandError> {
-        let (connection, found) = tokio::task::block_in_place(|| Connection::open(&login))?;
-        let root = found.root(&login, connection::may_ask())?;
+        let (connection, probe) = tokio::task::block_in_place(|| SshMaster::open(&login))?;
+        let root = probe.root_access(&login, connection::can_prompt())?;
         Ok(Self {
             host: login.host.clone(),
             login,
             root,
             connection: Some(connection),
-            is_stopped: found.is_stopped,
+            is_daemon_stopped: probe.is_daemon_stopped,
         })
     }
 
     /// Asks now for the password that `sudo` needs, if it needs one. Returns that password.
-    pub fn unlock(&self) -> Result<Option<&str>, CommandError> {
+    pub fn sudo_password(&self) -> Result<Option<&str>, CommandError> {
         let accepts = |password: &str| {
-            Ok(self.finish(self.as_root("true", false), Some(password), Input::Nothing)?.succeeded)
+            Ok(self
+                .run_to_completion(self.as_root("true", false), Some(password), Input::Empty)?
+                .succeeded)
         };
         self.root.password(&self.host, accepts)
     }
 
     /// Returns whether a command at a terminal would ask for a password that the person has typed already.
-    pub fn would_ask_again(&self) -> bool {
+    pub fn would_prompt_again(&self) -> bool {
         self.root.has_password()
     }
 
     /// Runs a shell script as root.
-    pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, CommandError> {
-        self.finish(self.as_root(script, false), self.unlock()?, input)
+    pub fn run(&self, script: &str, input: Input<'_>) -> Result<ScriptOutput, CommandError> {
+        self.run_to_completion(self.as_root(script, false), self.sudo_password()?, input)
     }
 
     /// Runs baton with these words as root, and reads its JSON.
-    pub fn ask<T: DeserializeOwned>(
+    pub fn run_json<T: DeserializeOwned>(
         &self,
-        words: &str,
+        args: &str,
         input: Input<'_>,
     ) -> Result<T, CommandError> {
-        self.answer(&self.run(&format!("exec baton {words} -o json"), input)?)
+        self.parse_response(&self.run(&format!("exec baton {args} -o json"), input)?)
     }
 
-    fn answer<T: DeserializeOwned>(&self, ended: &Ended) -> Result<T, CommandError> {
-        if !ended.succeeded {
-            return Err(ended.failure(&self.host));
+    fn parse_response<T: DeserializeOwned>(
+        &self,
+        result: &ScriptOutput,
+    ) -> Result<T, CommandError> {
+        if !result.succeeded {
+            return Err(result.to_error(&self.host));
         }
         // `baton-api` has compiled the decoders for bytes already. Those for text would be a second copy of each.
-        let answer = serde_json::from_slice(ended.stdout.as_bytes());
-        answer.map_err(|error| {
+        let parsed = serde_json::from_slice(result.stdout.as_bytes());
+        parsed.map_err(|error| {
             CommandError::error(format!(
                 "{}: the answer of its baton cannot be read: {error}",
                 self.host
@@ -167,39 +176,39 @@ impl Remote {
         })
     }
 
-    /// Starts a shell script as root. Its output and its errors go into pipes, for [`shell::pass_on`].
+    /// Starts a shell script as root. Its output and its errors go into pipes, for [`shell::forward_output`].
     pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, CommandError> {
         let mut ssh = self.as_root(script, false);
         ssh.stdout(Stdio::piped()).stderr(Stdio::piped());
-        start(ssh, self.unlock()?, input).map_err(|error| self.no_ssh(&error))
+        start(ssh, self.sudo_password()?, input).map_err(|error| self.spawn_error(&error))
     }
 
     /// Like [`Self::start`], at the terminal of this process.
-    pub fn start_at_terminal(&self, script: &str) -> Result<Child, CommandError> {
+    pub fn start_on_terminal(&self, script: &str) -> Result<Child, CommandError> {
         self.as_root(script, true)
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| self.no_ssh(&error))
+            .map_err(|error| self.spawn_error(&error))
     }
 
     /// Runs a shell script as root. All its output goes to the standard error of this process at once.
-    pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, CommandError> {
-        let running = self.start(script, Input::File(input))?;
+    pub fn run_streaming(&self, script: &str, input: File) -> Result<ExitStatus, CommandError> {
+        let child = self.start(script, Input::File(input))?;
         tokio::task::block_in_place(|| {
-            shell::pass_on(running, &mut io::stderr(), &mut io::stderr())
+            shell::forward_output(child, &mut io::stderr(), &mut io::stderr())
         })
         .map_err(CommandError::error)
     }
 
     /// Lets a port of this machine lead to an address on the server, for as long as the shared connection lasts.
-    pub fn forward(&self, here: SocketAddr, there: SocketAddr) -> bool {
-        self.connection.as_ref().is_some_and(|it| it.forward(here, there))
+    pub fn forward(&self, local: SocketAddr, target: SocketAddr) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.forward(local, target))
     }
 
     /// Fails if a command has ended because the shared connection has. The command's own exit code may be the same.
     pub fn check_connection(&self, status: ExitStatus) -> Result<(), CommandError> {
         let Some(connection) =
-            self.connection.as_ref().filter(|_| status.code() == Some(NO_CONNECTION))
+            self.connection.as_ref().filter(|_| status.code() == Some(CONNECTION_FAILED_CODE))
         else {
             return Ok(());
         };
@@ -209,8 +218,8 @@ impl Remote {
                 "the connection to {host} was lost. A build or a rollout that has begun goes on. To continue, repeat this command"
             )));
         }
-        match output(self.ssh("true", "-T"), None, Input::Nothing)
-            .is_ok_and(|it| it.status.code() == Some(NO_CONNECTION))
+        match output(self.ssh("true", "-T"), None, Input::Empty)
+            .is_ok_and(|it| it.status.code() == Some(CONNECTION_FAILED_CODE))
         {
             true => Err(CommandError::refused(format!(
                 "{host}: its sshd allows no second session on a connection. Set MaxSessions in its sshd_config to 3 or more"
@@ -223,14 +232,14 @@ impl Remote {
     fn as_root(&self, script: &str, has_terminal: bool) -> Command {
         // At a terminal, the person must see what `sudo` asks.
         let (first, script, terminal) = match has_terminal {
-            true => (shell::SAY_MARK, script.to_owned(), "-t"),
-            false => ("", shell::marked(script), "-T"),
+            true => (shell::PRINT_MARKER, script.to_owned(), "-t"),
+            false => ("", shell::with_markers(script), "-T"),
         };
         let root = self.root.prefix(has_terminal);
         self.ssh(
             &format!(
-                "{first}\nexec {root}env {PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
-                quoted(&script)
+                "{first}\nexec {root}env {ROOT_PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
+                shell_quote(&script)
             ),
             terminal,
         )
@@ -238,9 +247,9 @@ impl Remote {
 
     fn ssh(&self, script: &str, terminal: &str) -> Command {
         let mut ssh = ssh();
-        ssh.args(self.connection.iter().flat_map(Connection::options))
-            .args(UNATTENDED)
-            .args(OPTIONS);
+        ssh.args(self.connection.iter().flat_map(SshMaster::options))
+            .args(BATCH_OPTIONS)
+            .args(COMMON_OPTIONS);
         ssh.args(self.login.options()).args([
             terminal,
             "--",
@@ -250,24 +259,24 @@ impl Remote {
         ssh
     }
 
-    fn finish(
+    fn run_to_completion(
         &self,
         ssh: Command,
         password: Option<&str>,
         input: Input<'_>,
-    ) -> Result<Ended, CommandError> {
+    ) -> Result<ScriptOutput, CommandError> {
         // Other tasks go on meanwhile, such as the setup of other servers.
         let output = tokio::task::block_in_place(|| output(ssh, password, input))
-            .map_err(|error| self.no_ssh(&error))?;
-        let ended = Ended::of(&output);
+            .map_err(|error| self.spawn_error(&error))?;
+        let result = ScriptOutput::from_output(&output);
         self.check_connection(output.status)?;
-        if output.status.code() == Some(NO_CONNECTION) {
-            return Err(CommandError::error(self.login.explain(&ended.stderr)));
+        if output.status.code() == Some(CONNECTION_FAILED_CODE) {
+            return Err(CommandError::error(self.login.explain_failure(&result.stderr)));
         }
-        Ok(ended)
+        Ok(result)
     }
 
-    fn no_ssh(&self, error: &io::Error) -> CommandError {
+    fn spawn_error(&self, error: &io::Error) -> CommandError {
         CommandError::error(format!("{}: ssh cannot be run: {error}", self.host))
     }
 }
@@ -278,17 +287,17 @@ fn shell(script: &str) -> Command {
     shell
 }
 
-/// Runs a shell script on this server, like [`Remote::run_aloud`] on another one.
-pub fn run_here_aloud(script: &str, input: File) -> Result<ExitStatus, CommandError> {
+/// Runs a shell script on this server, like [`SshSession::run_streaming`] on another one.
+pub fn run_local_streaming(script: &str, input: File) -> Result<ExitStatus, CommandError> {
     tokio::task::block_in_place(|| shell(script).stdin(input).stdout(io::stderr()).status())
         .map_err(CommandError::error)
 }
 
-/// Runs a shell script on this server, like [`Remote::run`] on another one.
-pub fn run_here(script: &str, input: Input<'_>) -> Result<Ended, CommandError> {
+/// Runs a shell script on this server, like [`SshSession::run`] on another one.
+pub fn run_local(script: &str, input: Input<'_>) -> Result<ScriptOutput, CommandError> {
     let output = output(shell(script), None, input);
     output
-        .map(|output| Ended::of(&output))
+        .map(|output| ScriptOutput::from_output(&output))
         .map_err(|error| CommandError::error(format!("sh: {error}")))
 }
 
@@ -300,33 +309,33 @@ fn output(mut command: Command, password: Option<&str>, input: Input<'_>) -> io:
 /// Starts a command. A password is the first line of its input, and `sudo` reads no further.
 fn start(mut command: Command, password: Option<&str>, input: Input<'_>) -> io::Result<Child> {
     let rest: Box<dyn Read + Send> = match (password, input) {
-        (None, Input::Nothing) => return command.stdin(Stdio::null()).spawn(),
+        (None, Input::Empty) => return command.stdin(Stdio::null()).spawn(),
         (None, Input::File(file)) => return command.stdin(file).spawn(),
-        (_, Input::Nothing) => Box::new(io::empty()),
+        (_, Input::Empty) => Box::new(io::empty()),
         (_, Input::File(file)) => Box::new(file),
         (_, Input::Text(text)) => Box::new(Cursor::new(text.to_owned())),
     };
     let mut all = Cursor::new(password.map(|it| format!("{it}\n")).unwrap_or_default()).chain(rest);
-    let mut running = command.stdin(Stdio::piped()).spawn()?;
-    if let Some(mut stdin) = running.stdin.take() {
+    let mut child = command.stdin(Stdio::piped()).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
         // If the command ends early, its own message says more than the broken pipe.
         std::thread::spawn(move || io::copy(&mut all, &mut stdin));
     }
-    Ok(running)
+    Ok(child)
 }
 
 /// Returns the person who called `sudo`, if anybody did.
-pub fn caller() -> Option<String> {
-    let caller = std::env::var("SUDO_USER").ok().filter(|name| name != "root");
-    caller.filter(|_| rustix::process::geteuid().is_root())
+pub fn sudo_user() -> Option<String> {
+    let user = std::env::var("SUDO_USER").ok().filter(|name| name != "root");
+    user.filter(|_| rustix::process::geteuid().is_root())
 }
 
 /// Returns `ssh`, run by the person who called `sudo`: root has other keys, and knows other servers.
 fn ssh() -> Command {
-    match caller() {
-        Some(caller) => {
+    match sudo_user() {
+        Some(user) => {
             let mut command = Command::new(if CAN_SERVE { "runuser" } else { "sudo" });
-            command.args(["-u", &caller, "--", "ssh"]);
+            command.args(["-u", &user, "--", "ssh"]);
             command
         }
         None => Command::new("ssh"),
@@ -339,7 +348,7 @@ pub fn without_user(host: &str) -> &str {
 }
 
 /// Quotes a text for a shell.
-pub fn quoted(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -353,8 +362,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_never_an_option_of_ssh() {
-        assert!(destination("-oProxyCommand=id").is_err());
-        assert_eq!(destination("admin@web2").as_deref(), Ok("admin@web2"));
+    fn destination_that_looks_like_an_option_is_rejected() {
+        assert!(parse_destination("-oProxyCommand=id").is_err());
+        assert_eq!(parse_destination("admin@web2").as_deref(), Ok("admin@web2"));
     }
 }

@@ -6,36 +6,36 @@ use baton_api::exit::CommandError;
 use baton_provision::provisioning::PROGRESS_PREFIX;
 use serde::de::DeserializeOwned;
 
-use super::{Ended, Input, Remote, shell, without_user};
-use crate::terminal::output::{in_one_line, tell_line};
+use super::{Input, ScriptOutput, SshSession, shell, without_user};
+use crate::terminal::output::{eprint_line, single_line};
 
 /// Bytes of errors that are kept.
-const ERROR_BYTES_MAX: usize = 64 * 1024;
+const STDERR_BYTES_MAX: usize = 64 * 1024;
 
 /// Standard error of the step.
-struct Errors<'a> {
+struct ProgressFilter<'a> {
     server: &'a str,
     /// All other lines, and the one that is not complete yet.
-    kept: Vec<u8>,
-    line_begins: usize,
+    buffer: Vec<u8>,
+    line_start: usize,
 }
 
-impl Write for Errors<'_> {
+impl Write for ProgressFilter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.kept.extend(part.iter().take(ERROR_BYTES_MAX - self.kept.len()));
+            self.buffer.extend(part.iter().take(STDERR_BYTES_MAX - self.buffer.len()));
             if part.ends_with(b"\n") {
                 if let Some(text) =
-                    self.kept[self.line_begins..].strip_prefix(PROGRESS_PREFIX.as_bytes())
+                    self.buffer[self.line_start..].strip_prefix(PROGRESS_PREFIX.as_bytes())
                 {
-                    tell_line(&format!(
+                    eprint_line(&format!(
                         "{}: {}",
                         self.server,
-                        in_one_line(String::from_utf8_lossy(text).trim_end())
+                        single_line(String::from_utf8_lossy(text).trim_end())
                     ));
-                    self.kept.truncate(self.line_begins);
+                    self.buffer.truncate(self.line_start);
                 }
-                self.line_begins = self.kept.len();
+                self.line_start = self.buffer.len();
             }
         }
         Ok(bytes.len())
@@ -46,19 +46,24 @@ impl Write for Errors<'_> {
     }
 }
 
-/// Like [`Remote::ask`].
-pub(super) fn ask<T: DeserializeOwned>(
-    server: &Remote,
-    words: &str,
+/// Like [`SshSession::run_json`].
+pub(super) fn run_json<T: DeserializeOwned>(
+    server: &SshSession,
+    args: &str,
     input: &str,
 ) -> Result<T, CommandError> {
-    let running = server.start(&format!("exec baton {words} -o json"), Input::Text(input))?;
-    let (mut stdout, mut errors) = (
+    let child = server.start(&format!("exec baton {args} -o json"), Input::Text(input))?;
+    let (mut stdout, mut filter) = (
         Vec::new(),
-        Errors { server: without_user(&server.host), kept: Vec::new(), line_begins: 0 },
+        ProgressFilter { server: without_user(&server.host), buffer: Vec::new(), line_start: 0 },
     );
-    let status = tokio::task::block_in_place(|| shell::pass_on(running, &mut stdout, &mut errors))
-        .map_err(CommandError::error)?;
+    let status =
+        tokio::task::block_in_place(|| shell::forward_output(child, &mut stdout, &mut filter))
+            .map_err(CommandError::error)?;
     server.check_connection(status)?;
-    server.answer(&Ended::of(&std::process::Output { status, stdout, stderr: errors.kept }))
+    server.parse_response(&ScriptOutput::from_output(&std::process::Output {
+        status,
+        stdout,
+        stderr: filter.buffer,
+    }))
 }

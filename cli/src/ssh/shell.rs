@@ -10,20 +10,20 @@ use std::process::{Child, ExitStatus};
 
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::quoted;
+use super::shell_quote;
 
 /// Bytes before a script's own output. A terminal passes them unchanged.
-const MARK: &[u8] = b"\x1ebaton\x1e";
+const MARKER: &[u8] = b"\x1ebaton\x1e";
 
-/// Command that prints [`MARK`].
-pub const SAY_MARK: &str = r"printf '\036baton\036'";
+/// Command that prints [`MARKER`].
+pub const PRINT_MARKER: &str = r"printf '\036baton\036'";
 
 /// Bytes before the mark that are kept, in case that no mark comes.
 const NOISE_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns a script that marks where its own output and errors begin.
-pub fn marked(script: &str) -> String {
-    format!("{SAY_MARK}; {SAY_MARK} >&2\n{script}")
+pub fn with_markers(script: &str) -> String {
+    format!("{PRINT_MARKER}; {PRINT_MARKER} >&2\n{script}")
 }
 
 /// Returns the command line that lets `sh` run a script. It means the same to bash, dash, zsh, fish and tcsh, which differ in quotes.
@@ -35,43 +35,43 @@ pub fn for_any_shell(script: &str) -> String {
 }
 
 /// Quotes a word for `sh`, also one that is not UTF-8.
-pub fn quoted_bytes(word: &OsStr) -> String {
-    let mut text = if word.is_empty() { quoted("") } else { String::new() };
-    for chunk in word.as_bytes().utf8_chunks() {
-        text += &quoted(chunk.valid());
+pub fn quote_os_str(arg: &OsStr) -> String {
+    let mut text = if arg.is_empty() { shell_quote("") } else { String::new() };
+    for chunk in arg.as_bytes().utf8_chunks() {
+        text += &shell_quote(chunk.valid());
         chunk.invalid().iter().for_each(|byte| _ = write!(text, r#""$(printf '\{byte:o}')""#));
     }
     text
 }
 
 /// Returns what comes after the mark. Without one, the script has not begun, and all of it may say why.
-pub fn own(bytes: &[u8]) -> &[u8] {
-    after_mark(bytes).unwrap_or(bytes)
+pub fn script_output(bytes: &[u8]) -> &[u8] {
+    after_marker(bytes).unwrap_or(bytes)
 }
 
-fn after_mark(bytes: &[u8]) -> Option<&[u8]> {
-    bytes.get(bytes.windows(MARK.len()).position(|it| it == MARK)? + MARK.len()..)
+fn after_marker(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(bytes.windows(MARKER.len()).position(|it| it == MARKER)? + MARKER.len()..)
 }
 
 /// Stream of a script.
-struct Stream<'a> {
+struct OutputStream<'a> {
     from: File,
     to: &'a mut dyn Write,
     /// Last bytes before the mark; `None` once that has come.
     noise: Option<Vec<u8>>,
 }
 
-impl Stream<'_> {
+impl OutputStream<'_> {
     /// Passes on what can be read now. Returns whether more may come.
-    fn step(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
+    fn forward_available(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
         let length = self.from.read(buffer)?;
         let new = buffer.get(..length).unwrap_or_default();
         match &mut self.noise {
             None => self.to.write_all(new)?,
             Some(noise) => {
                 noise.extend(new);
-                if let Some(own) = after_mark(noise) {
-                    self.to.write_all(own)?;
+                if let Some(output) = after_marker(noise) {
+                    self.to.write_all(output)?;
                     self.noise = None;
                 } else {
                     noise.drain(..noise.len().saturating_sub(NOISE_BYTES_MAX));
@@ -82,44 +82,42 @@ impl Stream<'_> {
     }
 }
 
-/// Passes on the output and the errors of a [`marked`] script as they come, and waits for its end. Blocks.
+/// Passes on the output and the errors of a [`with_markers`] script as they come, and waits for its end. Blocks.
 ///
 /// # Errors
 /// The output cannot be written, for another reason than that its reader has gone.
-pub fn pass_on(
-    mut running: Child,
+pub fn forward_output(
+    mut child: Child,
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> io::Result<ExitStatus> {
-    let pipes =
-        [running.stdout.take().map(OwnedFd::from), running.stderr.take().map(OwnedFd::from)];
+    let pipes = [child.stdout.take().map(OwnedFd::from), child.stderr.take().map(OwnedFd::from)];
     let sinks: [&mut dyn Write; 2] = [output, &mut *errors];
-    let mut streams =
-        Vec::from_iter(pipes.into_iter().zip(sinks).filter_map(|(from, to)| {
-            Some(Stream { from: from?.into(), to, noise: Some(Vec::new()) })
-        }));
+    let mut streams = Vec::from_iter(pipes.into_iter().zip(sinks).filter_map(|(from, to)| {
+        Some(OutputStream { from: from?.into(), to, noise: Some(Vec::new()) })
+    }));
     let (mut buffer, mut unmarked, mut failure) = (vec![0; 64 * 1024], Vec::new(), None);
     while !streams.is_empty() {
-        let mut waits =
+        let mut poll_fds =
             Vec::from_iter(streams.iter().map(|it| PollFd::new(&it.from, PollFlags::IN)));
-        rustix::io::retry_on_intr(|| poll(&mut waits, None))?;
+        rustix::io::retry_on_intr(|| poll(&mut poll_fds, None))?;
         let mut is_ready =
-            Vec::from_iter(waits.iter().map(|it| !it.revents().is_empty())).into_iter();
+            Vec::from_iter(poll_fds.iter().map(|it| !it.revents().is_empty())).into_iter();
         streams.retain_mut(|stream| {
-            let goes_on = is_ready.next() != Some(true)
-                || stream.step(&mut buffer).unwrap_or_else(|error| {
+            let is_open = is_ready.next() != Some(true)
+                || stream.forward_available(&mut buffer).unwrap_or_else(|error| {
                     failure = Some(error)
                         .filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
                         .or(failure.take());
                     false
                 });
-            unmarked.extend(stream.noise.take_if(|_| !goes_on).unwrap_or_default());
-            goes_on
+            unmarked.extend(stream.noise.take_if(|_| !is_open).unwrap_or_default());
+            is_open
         });
     }
     drop(streams);
     let _ = errors.write_all(&unmarked);
-    let status = running.wait()?;
+    let status = child.wait()?;
     failure.map_or(Ok(status), Err)
 }
 
@@ -134,13 +132,13 @@ mod tests {
     use super::*;
 
     /// Runs a script as sshd would with this login shell, after a start file that prints to both streams.
-    fn through(shell: &str, script: &str, input: &[u8]) -> (Option<i32>, Vec<u8>, Vec<u8>) {
+    fn run_through(shell: &str, script: &str, input: &[u8]) -> (Option<i32>, Vec<u8>, Vec<u8>) {
         let (home, mut file) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
         file.write_all(input).and_then(|()| file.rewind()).unwrap();
         let noise = "sh -c 'printf hello; echo world >&2'";
         let line = format!(
             "{noise}; {}",
-            for_any_shell(&format!("exec env sh -c {}", quoted(&marked(script))))
+            for_any_shell(&format!("exec env sh -c {}", shell_quote(&with_markers(script))))
         );
         let mut login = Command::new(shell);
         login
@@ -149,37 +147,37 @@ mod tests {
             .stdin(file)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let running =
+        let child =
             login.spawn().unwrap_or_else(|error| panic!("{shell}: {error}. ./check installs it"));
         let (mut output, mut errors) = (Vec::new(), Vec::new());
-        (pass_on(running, &mut output, &mut errors).unwrap().code(), output, errors)
+        (forward_output(child, &mut output, &mut errors).unwrap().code(), output, errors)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn any_words_and_any_input_arrive_through_any_login_shell(
+        fn args_and_input_survive_any_login_shell(
             words in vec(prop_oneof![vec(1..=255_u8, 0..12), "[\\\\'\"$!`*~ \n{}()a-]{0,12}".prop_map(String::into_bytes)], 1..6),
             input in vec(any::<u8>(), 0..300),
         ) {
-            let quoted = String::from_iter(words.iter().map(|it| format!(" {}", quoted_bytes(OsStr::from_bytes(it)))));
-            let (script, input) = (format!(r"cat; printf '%s\0'{quoted} >&2; exit 7"), [&input, MARK].concat());
-            let ended = Vec::from_iter(words.iter().flat_map(|it| it.iter().copied().chain([0])));
+            let quoted = String::from_iter(words.iter().map(|bytes| format!(" {}", quote_os_str(OsStr::from_bytes(bytes)))));
+            let (script, input) = (format!(r"cat; printf '%s\0'{quoted} >&2; exit 7"), [&input, MARKER].concat());
+            let expected_stderr = Vec::from_iter(words.iter().flat_map(|it| it.iter().copied().chain([0])));
             for shell in ["bash", "dash", "zsh", "fish", "tcsh"] {
-                prop_assert_eq!(through(shell, &script, &input), (Some(7), input.clone(), ended.clone()), "{}", shell);
+                prop_assert_eq!(run_through(shell, &script, &input), (Some(7), input.clone(), expected_stderr.clone()), "{}", shell);
             }
         }
     }
 
     #[test]
-    fn a_login_that_runs_nothing_says_why_among_the_errors() {
-        let running = Command::new("sh")
+    fn output_without_a_marker_goes_to_stderr() {
+        let child = Command::new("sh")
             .args(["-c", "echo not available"])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let (mut output, mut errors) = (Vec::new(), Vec::new());
-        pass_on(running, &mut output, &mut errors).unwrap();
+        forward_output(child, &mut output, &mut errors).unwrap();
         assert_eq!((&output[..], &errors[..]), (&b""[..], &b"not available\n"[..]));
     }
 }

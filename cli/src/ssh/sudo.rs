@@ -9,7 +9,7 @@ use super::{last_line, without_user};
 
 /// Prints one line with the state of baton's daemon, and with `root`, `sudo`, or the reason why `sudo` refuses. With `log_input`, `sudo`
 /// would leave the input non-blocking.
-pub const PROBE: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true </dev/null 2>&1) && way=sudo; fi
+pub const LOGIN_PROBE_SCRIPT: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true </dev/null 2>&1) && way=sudo; fi
 printf '\nbaton login: %s: %s\n' "$(systemctl is-active baton 2>/dev/null)" "$(printf %s "$way" | tail -n 1)"
 "#;
 
@@ -17,47 +17,48 @@ printf '\nbaton login: %s: %s\n' "$(systemctl is-active baton 2>/dev/null)" "$(p
 const ATTEMPTS_MAX: usize = 3;
 
 /// Last password that a server has accepted. The other servers of the command are tried with it first.
-static ACCEPTED: Mutex<Option<String>> = Mutex::new(None);
+static LAST_ACCEPTED_PASSWORD: Mutex<Option<String>> = Mutex::new(None);
 
-/// Result of [`PROBE`].
-pub struct Found {
-    pub is_stopped: bool,
-    way: String,
+/// Result of [`LOGIN_PROBE_SCRIPT`].
+pub struct LoginProbe {
+    pub is_daemon_stopped: bool,
+    sudo_result: String,
 }
 
-impl Found {
+impl LoginProbe {
     /// Reads the result from a line of the output. The start files of a login may print others.
-    pub fn in_line(line: &str) -> Option<Self> {
-        let (daemon, way) = line.strip_prefix("baton login: ")?.split_once(": ")?;
+    pub fn parse_line(line: &str) -> Option<Self> {
+        let (daemon, sudo_result) = line.strip_prefix("baton login: ")?.split_once(": ")?;
         Some(Self {
-            is_stopped: matches!(daemon, "inactive" | "failed"),
-            way: way.trim().to_owned(),
+            is_daemon_stopped: matches!(daemon, "inactive" | "failed"),
+            sudo_result: sudo_result.trim().to_owned(),
         })
     }
 
     /// Returns the result of a probe that has not run, and has printed these errors.
-    pub fn nothing(errors: &str) -> Self {
-        Self { is_stopped: false, way: last_line(errors).to_owned() }
+    pub fn from_stderr(errors: &str) -> Self {
+        Self { is_daemon_stopped: false, sudo_result: last_line(errors).to_owned() }
     }
 
     /// Returns the way to root. A password is one only if a person can be asked.
-    pub fn root(&self, login: &Login, may_ask: bool) -> Result<Root, CommandError> {
-        match self.way.as_str() {
-            "root" => Ok(Root::Is),
-            "sudo" => Ok(Root::Sudo),
-            why if may_ask
-                && (why.contains("password is required")
-                    || why.contains("authentication is required")) =>
+    pub fn root_access(&self, login: &Login, can_prompt: bool) -> Result<RootAccess, CommandError> {
+        match self.sudo_result.as_str() {
+            "root" => Ok(RootAccess::AlreadyRoot),
+            "sudo" => Ok(RootAccess::Sudo),
+            reason
+                if can_prompt
+                    && (reason.contains("password is required")
+                        || reason.contains("authentication is required")) =>
             {
-                Ok(Root::Password(OnceLock::new()))
+                Ok(RootAccess::Password(OnceLock::new()))
             }
-            why if why.contains("must have a tty") => Err(CommandError::refused(format!(
+            reason if reason.contains("must have a tty") => Err(CommandError::refused(format!(
                 "{}: its sudo demands a terminal. Remove `Defaults requiretty` from its sudoers, or name root@{}",
                 login.host,
                 without_user(&login.destination)
             ))),
-            why => Err(CommandError::refused(format!(
-                "{}: this login cannot become root: {why}. Name root@{}, or allow sudo without a password there",
+            reason => Err(CommandError::refused(format!(
+                "{}: this login cannot become root: {reason}. Name root@{}, or allow sudo without a password there",
                 login.host,
                 without_user(&login.destination)
             ))),
@@ -66,27 +67,27 @@ impl Found {
 }
 
 /// Way in which a login becomes root.
-pub enum Root {
+pub enum RootAccess {
     /// The login is root.
-    Is,
+    AlreadyRoot,
     /// `sudo` asks nothing.
     Sudo,
     /// `sudo` needs a password, which is asked for when it is needed first.
     Password(OnceLock<String>),
 }
 
-impl std::fmt::Debug for Root {
+impl std::fmt::Debug for RootAccess {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.prefix(false))
     }
 }
 
-impl Root {
+impl RootAccess {
     /// Returns the words before a command. At a terminal, `sudo` itself asks. Otherwise it reads the first line of the input, and
     /// `-k` makes it do so even if it remembers the password.
     pub fn prefix(&self, has_terminal: bool) -> &'static str {
         match self {
-            Self::Is => "",
+            Self::AlreadyRoot => "",
             Self::Sudo => "sudo -n ",
             Self::Password(_) if has_terminal => "sudo ",
             Self::Password(_) => "sudo -k -S -p '' ",
@@ -94,7 +95,7 @@ impl Root {
     }
 
     pub fn has_password(&self) -> bool {
-        matches!(self, Self::Password(known) if known.get().is_some())
+        matches!(self, Self::Password(cached) if cached.get().is_some())
     }
 
     /// Returns the password, if one is needed. Asks until the server `accepts` one.
@@ -103,22 +104,22 @@ impl Root {
         host: &str,
         accepts: impl Fn(&str) -> Result<bool, CommandError>,
     ) -> Result<Option<&str>, CommandError> {
-        let Self::Password(known) = self else { return Ok(None) };
-        let mut accepted = ACCEPTED.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(password) = known.get() {
+        let Self::Password(cached) = self else { return Ok(None) };
+        let mut accepted = LAST_ACCEPTED_PASSWORD.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(password) = cached.get() {
             return Ok(Some(password));
         }
         let terminal = console::Term::stderr();
-        let ask = |_| {
+        let prompt = |_| {
             terminal
                 .write_str(&format!("Password for sudo on {host}: "))
                 .and_then(|()| terminal.read_secure_line())
         };
-        for password in accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(ask)) {
+        for password in accepted.take().map(Ok).into_iter().chain((0..ATTEMPTS_MAX).map(prompt)) {
             let password = password.map_err(CommandError::error)?;
             if accepts(&password)? {
                 *accepted = Some(password.clone());
-                return Ok(Some(known.get_or_init(|| password)));
+                return Ok(Some(cached.get_or_init(|| password)));
             }
         }
         Err(CommandError::refused(format!(

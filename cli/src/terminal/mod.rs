@@ -10,16 +10,16 @@ use std::sync::Arc;
 use baton_api::context::{Console, ProgressIndicator, RolloutReporter};
 use indicatif::ProgressBar;
 
-use crate::terminal::output::{Format, is_confirmed, print_line, tell_line};
+use crate::terminal::output::{OutputFormat, confirm_default_yes, eprint_line, print_line};
 use crate::terminal::progress::bar;
-use crate::views::rollout::Report;
+use crate::views::rollout::RolloutPrinter;
 
 /// Console whose standard output has this format.
-pub struct Terminal(pub Format);
+pub struct TerminalConsole(pub OutputFormat);
 
-impl Console for Terminal {
+impl Console for TerminalConsole {
     fn is_human_readable(&self) -> bool {
-        self.0 == Format::Text
+        self.0 == OutputFormat::Text
     }
 
     fn print(&self, line: &str) {
@@ -27,11 +27,11 @@ impl Console for Terminal {
     }
 
     fn warn(&self, line: &str) {
-        tell_line(line);
+        eprint_line(line);
     }
 
     fn confirm(&self, question: &str) -> bool {
-        is_confirmed(question)
+        confirm_default_yes(question)
     }
 
     fn progress_bar(&self) -> Option<Arc<dyn ProgressIndicator>> {
@@ -39,7 +39,7 @@ impl Console for Terminal {
     }
 
     fn rollout_reporter(&self) -> Box<dyn RolloutReporter> {
-        Box::new(Report::new(self.0))
+        Box::new(RolloutPrinter::new(self.0))
     }
 }
 

@@ -10,11 +10,11 @@ use clap::ValueEnum;
 use serde::Serialize;
 
 /// Width up to which the cells of a table are padded. A longer cell of another server must not stretch all rows.
-const PADDED_MAX: usize = 200;
+const COLUMN_WIDTH_MAX: usize = 200;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Text for people.
     #[default]
     Text,
@@ -22,9 +22,9 @@ pub enum Format {
     Json,
 }
 
-impl Format {
+impl OutputFormat {
     /// Returns the option that chooses this format in another command.
-    pub fn option(self) -> &'static str {
+    pub fn as_flag(self) -> &'static str {
         match self {
             Self::Text => "--output=text",
             Self::Json => "--output=json",
@@ -33,16 +33,16 @@ impl Format {
 }
 
 /// Prints `value` as JSON, or as the text that `text` makes of it.
-pub fn show<T: Serialize>(format: Format, value: &T, text: impl FnOnce(&T) -> String) {
+pub fn show<T: Serialize>(format: OutputFormat, value: &T, text: impl FnOnce(&T) -> String) {
     match format {
-        Format::Json => print_line(&serde_json::to_string(value).unwrap_or_default()),
-        Format::Text => print_line(text(value).trim_end()),
+        OutputFormat::Json => print_line(&serde_json::to_string(value).unwrap_or_default()),
+        OutputFormat::Text => print_line(text(value).trim_end()),
     }
 }
 
 /// Reports a completed action, as text or as JSON.
-pub fn done(format: Format, what: serde_json::Value, words: &str) {
-    show(format, &what, |_| words.to_owned());
+pub fn print_done(format: OutputFormat, value: serde_json::Value, message: &str) {
+    show(format, &value, |_| message.to_owned());
 }
 
 /// Prints a line to standard output. A closed pipe is ignored, and causes no panic.
@@ -52,61 +52,63 @@ pub fn print_line(text: &str) {
 }
 
 /// Prints a line to standard error.
-pub fn tell_line(line: &str) {
+pub fn eprint_line(line: &str) {
     use std::io::Write as _;
     // In one write, or ssh may put standard output between the line and its end.
     let _ = std::io::stderr().write_all(format!("{}\n", printable(line)).as_bytes());
 }
 
 /// Asks a person at a terminal whether to go on. Scripts always do.
-pub fn is_confirmed(question: &str) -> bool {
-    ask(std::io::stdout(), &format!("{question} [Y/n] "), true, None).unwrap_or(true)
+pub fn confirm_default_yes(question: &str) -> bool {
+    prompt_yes_no(std::io::stdout(), &format!("{question} [Y/n] "), true, None).unwrap_or(true)
 }
 
-/// Like [`is_confirmed`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
+/// Like [`confirm_default_yes`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
 /// Ansible and `ssh -t` give a script a terminal at which nobody answers, so silence goes on, too.
-pub fn is_insisted_on(question: &str) -> bool {
-    let question = format!("{question} Without an answer in {ANSWER_WITHIN:?}, it goes on. [y/N] ");
-    ask(std::io::stderr(), &question, false, Some(ANSWER_WITHIN)).unwrap_or(true)
+pub fn confirm_despite_warning(question: &str) -> bool {
+    let question =
+        format!("{question} Without an answer in {PROMPT_TIMEOUT:?}, it goes on. [y/N] ");
+    prompt_yes_no(std::io::stderr(), &question, false, Some(PROMPT_TIMEOUT)).unwrap_or(true)
 }
 
 /// Asks a person at a terminal for a "yes" that nothing else can stand in for.
-pub fn is_affirmed(question: &str) -> bool {
-    ask(std::io::stderr(), &format!("{question} [y/N] "), false, None) == Some(true)
+pub fn confirm_explicitly(question: &str) -> bool {
+    prompt_yes_no(std::io::stderr(), &format!("{question} [y/N] "), false, None) == Some(true)
 }
 
-/// Like [`is_affirmed`], for an offer without which the command goes on. Silence declines it.
-pub fn is_accepted(offer: &str) -> bool {
-    ask(std::io::stderr(), &format!("{offer} [y/N] "), false, Some(ANSWER_WITHIN)) == Some(true)
+/// Like [`confirm_explicitly`], for an offer without which the command goes on. Silence declines it.
+pub fn confirm_offer(offer: &str) -> bool {
+    prompt_yes_no(std::io::stderr(), &format!("{offer} [y/N] "), false, Some(PROMPT_TIMEOUT))
+        == Some(true)
 }
 
 /// Time after which a question counts as one that nobody reads.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn is_silent_for(time: Duration) -> bool {
+fn has_no_input_for(time: Duration) -> bool {
     wait_for_input(std::io::stdin(), Some(time)).is_ok_and(|has_input| !has_input)
 }
 
 /// Returns the answer of a person; `None` if there is nobody.
-fn ask(
+fn prompt_yes_no(
     mut terminal: impl std::io::Write + IsTerminal,
     question: &str,
-    by_default: bool,
-    within: Option<Duration>,
+    default: bool,
+    timeout: Option<Duration>,
 ) -> Option<bool> {
     if !std::io::stdin().is_terminal() || !terminal.is_terminal() {
         return None;
     }
     let _ = write!(terminal, "{question}");
     let _ = terminal.flush();
-    if within.is_some_and(is_silent_for) {
+    if timeout.is_some_and(has_no_input_for) {
         let _ = writeln!(terminal);
         return None;
     }
     let mut answer = String::new();
     let is_read = std::io::stdin().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
     match answer.trim().to_lowercase().as_str() {
-        "" => Some(is_read && by_default),
+        "" => Some(is_read && default),
         answer => Some(matches!(answer, "y" | "yes")),
     }
 }
@@ -115,20 +117,20 @@ fn ask(
 /// nodes, and a terminal would obey their control sequences. The escapes are those of JSON, so that JSON keeps its
 /// value.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    escaped(text, |c| c.is_control() && !matches!(c, '\n' | '\t'))
+    escape_chars(text, |c| c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
 /// Like [`printable`], but also escapes line ends and tabs: the text cannot pass for several lines.
-pub fn in_one_line(text: &str) -> Cow<'_, str> {
-    escaped(text, char::is_control)
+pub fn single_line(text: &str) -> Cow<'_, str> {
+    escape_chars(text, char::is_control)
 }
 
-fn escaped(text: &str, wanted: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&wanted) {
+fn escape_chars(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&needs_escape) {
         return text.into();
     }
     let escape = |c: char| match c {
-        c if !wanted(c) => c.to_string(),
+        c if !needs_escape(c) => c.to_string(),
         '\n' => "\\n".to_owned(),
         '\r' => "\\r".to_owned(),
         '\t' => "\\t".to_owned(),
@@ -140,7 +142,7 @@ fn escaped(text: &str, wanted: impl Fn(char) -> bool) -> Cow<'_, str> {
 /// Formats a table. Each column is as wide as its widest cell.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<_>> =
-        rows.iter().map(|row| row.iter().map(|cell| in_one_line(cell)).collect()).collect();
+        rows.iter().map(|row| row.iter().map(|cell| single_line(cell)).collect()).collect();
     let mut widths: Vec<usize> = head.iter().map(|cell| cell.len()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -151,7 +153,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
         let padded = cells
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| format!("{cell:0$}", width.min(&PADDED_MAX)));
+            .map(|(cell, width)| format!("{cell:0$}", width.min(&COLUMN_WIDTH_MAX)));
         padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     let mut lines = vec![line(head.to_vec())];
@@ -175,12 +177,12 @@ pub fn short_id(id: &str) -> String {
 }
 
 /// Returns yes or no.
-pub fn yes(value: bool) -> String {
+pub fn yes_or_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }
 
 /// Returns the names of a right in a table; without names, the right is for all.
-pub fn listed(names: Option<&Vec<String>>) -> String {
+pub fn scope_cell(names: Option<&Vec<String>>) -> String {
     match names {
         None => "all".to_owned(),
         Some(names) if names.is_empty() => "-".to_owned(),
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn text_from_others_neither_moves_the_cursor_nor_adds_rows() {
+    fn untrusted_text_cannot_move_the_cursor_or_add_rows() {
         let evil = "x\u{1b}[2J\u{9b}1A\ny\r".to_owned();
         assert_eq!(printable(&evil), "x\\u001b[2J\\u009b1A\ny\\r");
         assert_eq!(table(&["A"], &[vec![evil]]), "A\nx\\u001b[2J\\u009b1A\\ny\\r");
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_told_in_the_unit_that_fits() {
+    fn byte_counts_use_a_fitting_unit() {
         assert_eq!(
             [format_bytes(0), format_bytes(1023), format_bytes(1536), format_bytes(5 << 30)],
             ["0 B", "1023 B", "1.5 KiB", "5.0 GiB"]
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_dates_and_no_seconds_since_1970() {
+    fn timestamps_are_shown_as_dates() {
         let shown = format_local_time(1_700_000_000);
         // It is the 14th or the 15th, depending on the time zone.
         assert!(shown.starts_with("2023-11-1"), "{shown}");

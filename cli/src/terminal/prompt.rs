@@ -15,13 +15,13 @@ use rustix::termios::{
 };
 
 /// Silence after a line break that ends the answer. It is for terminals that do not mark what is pasted.
-const ENDS_AFTER: Duration = Duration::from_millis(400);
+const END_OF_INPUT_DELAY: Duration = Duration::from_millis(400);
 
 /// Codes that turn these marks on and off, and the marks.
-const MARKS_ON: &str = "\x1b[?2004h";
-const MARKS_OFF: &str = "\x1b[?2004l";
-const PASTE_BEGINS: &[u8] = b"\x1b[200~";
-const PASTE_ENDS: &[u8] = b"\x1b[201~";
+const BRACKETED_PASTE_ON: &str = "\x1b[?2004h";
+const BRACKETED_PASTE_OFF: &str = "\x1b[?2004l";
+const PASTE_START: &[u8] = b"\x1b[200~";
+const PASTE_END: &[u8] = b"\x1b[201~";
 
 const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
@@ -29,19 +29,19 @@ const CTRL_U: u8 = 21;
 const BACKSPACES: [u8; 2] = [8, 127];
 
 /// Bytes that are kept: enough to see that an answer is too long, with a mark after it.
-const KEPT_MAX: usize = VARIABLE_BYTES_MAX + 2 + PASTE_ENDS.len();
+const BUFFER_BYTES_MAX: usize = VARIABLE_BYTES_MAX + 2 + PASTE_END.len();
 
 /// Keys that were pressed so far.
 #[derive(Default)]
-struct Answer {
+struct SecretInput {
     bytes: Vec<u8>,
-    state: State,
+    state: InputState,
     is_too_long: bool,
     last_key: u8,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum InputState {
     #[default]
     Typing,
     Pasting,
@@ -51,29 +51,29 @@ enum State {
     Canceled,
 }
 
-impl Answer {
-    fn take(&mut self, key: u8) {
+impl SecretInput {
+    fn handle_key(&mut self, key: u8) {
         let follows_return = std::mem::replace(&mut self.last_key, key) == b'\r';
-        let is_pasted = self.state == State::Pasting;
+        let is_pasted = self.state == InputState::Pasting;
         match key {
-            _ if matches!(self.state, State::Ended | State::Canceled) => {}
-            CTRL_C => self.state = State::Canceled,
+            _ if matches!(self.state, InputState::Ended | InputState::Canceled) => {}
+            CTRL_C => self.state = InputState::Canceled,
             b'\n' if follows_return => {}
             b'\r' | b'\n' if is_pasted => self.push(b'\n'),
             b'\r' | b'\n' => {
                 self.push(b'\n');
-                self.state = State::LineEnded;
+                self.state = InputState::LineEnded;
             }
             _ if is_pasted => self.push(key),
-            CTRL_D => self.state = State::Ended,
+            CTRL_D => self.state = InputState::Ended,
             CTRL_U => *self = Self::default(),
             _ if BACKSPACES.contains(&key) => {
                 // The further bytes of a character begin with the bits 10.
                 while self.bytes.pop().is_some_and(|it| it & 0xc0 == 0x80) {}
-                self.state = State::Typing;
+                self.state = InputState::Typing;
             }
             _ => {
-                self.state = State::Typing;
+                self.state = InputState::Typing;
                 self.push(key);
             }
         }
@@ -81,21 +81,21 @@ impl Answer {
 
     fn push(&mut self, byte: u8) {
         // The rest is still read, or the shell would run it.
-        if self.bytes.len() >= KEPT_MAX {
+        if self.bytes.len() >= BUFFER_BYTES_MAX {
             self.is_too_long = true;
-            self.bytes.drain(..KEPT_MAX / 2);
+            self.bytes.drain(..BUFFER_BYTES_MAX / 2);
         }
         self.bytes.push(byte);
-        for (mark, state) in [(PASTE_BEGINS, State::Pasting), (PASTE_ENDS, State::Typing)] {
-            if let Some(before) = self.bytes.strip_suffix(mark) {
-                self.bytes.truncate(before.len());
+        for (mark, state) in [(PASTE_START, InputState::Pasting), (PASTE_END, InputState::Typing)] {
+            if let Some(original_settings) = self.bytes.strip_suffix(mark) {
+                self.bytes.truncate(original_settings.len());
                 self.state = state;
             }
         }
     }
 
-    fn text(self) -> Result<String, String> {
-        if self.state == State::Canceled {
+    fn into_text(self) -> Result<String, String> {
+        if self.state == InputState::Canceled {
             return Err("canceled".to_owned());
         }
         let text = String::from_utf8(self.bytes);
@@ -105,7 +105,7 @@ impl Answer {
             }
             Err(_) => Err("the answer is not text in UTF-8".to_owned()),
             Ok("") => Err("the answer is empty".to_owned()),
-            Ok(text) if text.contains(|it: char| it.is_control() && !matches!(it, '\n' | '\t')) => {
+            Ok(text) if text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\t')) => {
                 Err("the answer has a control character, such as that of an arrow key. Only Backspace and Ctrl-U edit it".to_owned())
             }
             Ok(text) => Ok(text.to_owned()),
@@ -114,87 +114,93 @@ impl Answer {
 }
 
 /// Terminal that hands over each key at once, and shows none. It gets its settings back when this is dropped.
-struct Hidden {
+struct RawTerminal {
     input: File,
-    before: Termios,
-    has_marks: bool,
+    original_settings: Termios,
+    has_bracketed_paste: bool,
 }
 
-impl Hidden {
-    fn begin(question: &str) -> io::Result<Self> {
+impl RawTerminal {
+    fn open(question: &str) -> io::Result<Self> {
         // A script may have given a file as standard input to a command that asks for the password of sudo.
         let input = match io::stdin().is_terminal() {
             true => io::stdin().as_fd().try_clone_to_owned()?.into(),
             false => File::open("/dev/tty")?,
         };
-        let before = tcgetattr(&input)?;
-        let mut hidden = before.clone();
-        hidden.local_modes -=
+        let original_settings = tcgetattr(&input)?;
+        let mut raw = original_settings.clone();
+        raw.local_modes -=
             LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG | LocalModes::IEXTEN;
-        hidden.input_modes -= InputModes::ICRNL | InputModes::IXON;
-        hidden.special_codes[SpecialCodeIndex::VMIN] = 1;
-        hidden.special_codes[SpecialCodeIndex::VTIME] = 0;
+        raw.input_modes -= InputModes::ICRNL | InputModes::IXON;
+        raw.special_codes[SpecialCodeIndex::VMIN] = 1;
+        raw.special_codes[SpecialCodeIndex::VTIME] = 0;
         // What was typed ahead stays: without its beginning, the rest of a paste would pass for the answer.
-        tcsetattr(&input, OptionalActions::Now, &hidden)?;
-        let has_marks = std::env::var("TERM").is_ok_and(|it| it != "dumb");
-        let terminal = Self { input, before, has_marks };
+        tcsetattr(&input, OptionalActions::Now, &raw)?;
+        let has_bracketed_paste = std::env::var("TERM").is_ok_and(|it| it != "dumb");
+        let terminal = Self { input, original_settings, has_bracketed_paste };
         write!(
             io::stderr(),
             "{}",
-            [if has_marks { MARKS_ON } else { "" }, question, ": "].concat()
+            [if has_bracketed_paste { BRACKETED_PASTE_ON } else { "" }, question, ": "].concat()
         )?;
         Ok(terminal)
     }
 
-    fn read(&mut self) -> io::Result<Answer> {
-        let (mut answer, mut keys) = (Answer::default(), [0; 4096]);
-        while !matches!(answer.state, State::Ended | State::Canceled) {
+    fn read(&mut self) -> io::Result<SecretInput> {
+        let (mut answer, mut keys) = (SecretInput::default(), [0; 4096]);
+        while !matches!(answer.state, InputState::Ended | InputState::Canceled) {
             if !wait_for_input(
                 &self.input,
-                (answer.state == State::LineEnded).then_some(ENDS_AFTER),
+                (answer.state == InputState::LineEnded).then_some(END_OF_INPUT_DELAY),
             )? {
                 break;
             }
             match self.input.read(&mut keys)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => keys.iter().take(count).for_each(|key| answer.take(*key)),
+                count => keys.iter().take(count).for_each(|key| answer.handle_key(*key)),
             }
         }
         Ok(answer)
     }
 }
 
-impl Drop for Hidden {
+impl Drop for RawTerminal {
     fn drop(&mut self) {
-        let _ = writeln!(io::stderr(), "{}", if self.has_marks { MARKS_OFF } else { "" });
-        let _ = tcsetattr(&self.input, OptionalActions::Flush, &self.before);
+        let _ = writeln!(
+            io::stderr(),
+            "{}",
+            if self.has_bracketed_paste { BRACKETED_PASTE_OFF } else { "" }
+        );
+        let _ = tcsetattr(&self.input, OptionalActions::Flush, &self.original_settings);
     }
 }
 
 /// Asks at the terminal, which does not show the answer. The answer has no line break at its end.
-pub fn ask_secret(question: &str) -> Result<String, CommandError> {
+pub fn prompt_secret(question: &str) -> Result<String, CommandError> {
     if !io::stderr().is_terminal() {
         return Err(CommandError::refused(
             "standard error is no terminal, so nothing can be asked: give the value on standard input",
         ));
     }
-    let answer = Hidden::begin(question).and_then(|mut terminal| terminal.read());
+    let answer = RawTerminal::open(question).and_then(|mut terminal| terminal.read());
     let answer = answer.map_err(|error| CommandError::error(format!("the terminal: {error}")))?;
-    answer.text().map_err(|why| CommandError::refused(format!("{why}. Nothing was changed")))
+    answer
+        .into_text()
+        .map_err(|reason| CommandError::refused(format!("{reason}. Nothing was changed")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answer(keys: &str) -> Answer {
-        let mut answer = Answer::default();
-        keys.bytes().for_each(|key| answer.take(key));
+    fn answer(keys: &str) -> SecretInput {
+        let mut answer = SecretInput::default();
+        keys.bytes().for_each(|key| answer.handle_key(key));
         answer
     }
 
     #[test]
-    fn what_is_typed_or_pasted_arrives_whole() {
+    fn typed_and_pasted_input_is_read_completely() {
         let longest = "x".repeat(VARIABLE_BYTES_MAX);
         for (keys, value) in [
             ("one\rtwo\r\nthree\n", "one\ntwo\nthree"),
@@ -202,21 +208,24 @@ mod tests {
             ("wrong\x15~Vä\x7fx\r", "~Vx"),
             (&format!("\x1b[200~{longest}\x1b[201~\r"), &longest),
         ] {
-            assert!(answer(keys).state == State::LineEnded);
-            assert_eq!(answer(keys).text().unwrap(), value);
+            assert!(answer(keys).state == InputState::LineEnded);
+            assert_eq!(answer(keys).into_text().unwrap(), value);
         }
-        assert!(answer("\x1b[200~one\r").state == State::Pasting, "a slow paste is waited for");
+        assert!(
+            answer("\x1b[200~one\r").state == InputState::Pasting,
+            "a slow paste is waited for"
+        );
     }
 
     #[test]
-    fn an_answer_in_doubt_is_refused() {
+    fn empty_canceled_garbled_or_long_input_is_rejected() {
         let too_long =
             [1, 20, VARIABLE_BYTES_MAX].map(|more| "x".repeat(VARIABLE_BYTES_MAX + more) + "\r");
         for keys in ["\x04", "\r", "secret\x03", "sec\x1b[Dret\r"]
             .into_iter()
             .chain(too_long.iter().map(String::as_str))
         {
-            assert!(answer(keys).text().is_err(), "{} keys", keys.len());
+            assert!(answer(keys).into_text().is_err(), "{} keys", keys.len());
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::sleep;
 
 /// Interval at which the readers of the output are looked for.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Ctrl-C, SIGTERM and SIGHUP, which ends a lost SSH session. From its creation on, no signal is missed, even if nobody
 /// waits for it at the moment.
@@ -59,13 +59,13 @@ impl Signals {
     }
 }
 
-/// Calls `last` before SIGHUP ends this process.
-pub fn before_hangup(last: fn()) -> Result<(), CommandError> {
+/// Calls `cleanup` before SIGHUP ends this process.
+pub fn before_hangup(cleanup: fn()) -> Result<(), CommandError> {
     if !ignores_hangup() {
         let mut hangup = signal(SignalKind::hangup()).map_err(CommandError::error)?;
         tokio::spawn(async move {
             hangup.recv().await;
-            last();
+            cleanup();
             std::process::exit(128 + Signal::HUP.as_raw());
         });
     }
@@ -73,9 +73,9 @@ pub fn before_hangup(last: fn()) -> Result<(), CommandError> {
 }
 
 /// Waits until neither the output nor the errors of this process have a reader.
-pub async fn unheard() {
+pub async fn output_closed() {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let (output, errors) = (std::io::stdout(), std::io::stderr());
         let mut ends = [&output as &dyn std::os::fd::AsFd, &errors]
             .map(|end| PollFd::from_borrowed_fd(end.as_fd(), PollFlags::empty()));

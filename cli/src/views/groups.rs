@@ -9,8 +9,8 @@ use baton_base::id::GateName;
 use baton_rollout::cluster::absence::AbsentAfter;
 use baton_rollout::cluster::policy::RolloutStrategy;
 
-use super::commit_in_words;
-use crate::terminal::output::in_one_line;
+use super::format_commit;
+use crate::terminal::output::single_line;
 use crate::terminal::output::{joined_or_dash, or_dash, table};
 
 /// Formats the groups as a table.
@@ -71,7 +71,7 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
             problem,
             valid_until,
         ) {
-            (Some(problem), _) => format!("\nwarning: on {balancer}, {}", in_one_line(problem)),
+            (Some(problem), _) => format!("\nwarning: on {balancer}, {}", single_line(problem)),
             (None, Some(end)) => {
                 format!(
                     "\ncertificate of {domain} on {balancer}: valid until {}",
@@ -85,24 +85,28 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
 
 /// Describes the values that come from the servers, and the settings of the group that have no effect.
 pub fn effects_lines(effects: &SettingsEffects) -> String {
-    let own = effects.own_values.iter().map(|it| format!("\nfrom node.toml {}", in_one_line(it)));
+    let local =
+        effects.own_values.iter().map(|value| format!("\nfrom node.toml {}", single_line(value)));
     let warnings = effects.without_effect.iter().chain(&effects.unshared);
-    let data = effects.other_data.iter().map(|line| format!("\nusers' data {}", in_one_line(line)));
-    own.chain(data).chain(warnings.map(|it| format!("\nwarning: {}", in_one_line(it)))).collect()
+    let data = effects.other_data.iter().map(|line| format!("\nusers' data {}", single_line(line)));
+    local
+        .chain(data)
+        .chain(warnings.map(|warning| format!("\nwarning: {}", single_line(warning))))
+        .collect()
 }
 
 /// Describes the rules of a group that differ from the default, such as stages and freeze windows.
 fn policy_lines(group: &GroupView) -> String {
     let (name, Some(policy)) = (&group.name, &group.policy) else { return String::new() };
     let mut lines = String::new();
-    if let Some(obstacle) = &group.obstacle {
-        lines += &format!("\n{name}: {}", obstacle.replace("GROUP", name));
+    if let Some(blocker) = &group.obstacle {
+        lines += &format!("\n{name}: {}", blocker.replace("GROUP", name));
     }
     if policy.stages.len() > 1 {
         let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
-        let whom = if policy.strategy == RolloutStrategy::Canary { "users" } else { "servers" };
+        let unit = if policy.strategy == RolloutStrategy::Canary { "users" } else { "servers" };
         lines +=
-            &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
+            &format!("\n{name}: a new release goes to {} of the {unit}", stages.join(", then "));
     }
     let is_blue_green = policy.strategy == RolloutStrategy::BlueGreen;
     if is_blue_green {
@@ -130,7 +134,7 @@ fn policy_lines(group: &GroupView) -> String {
         );
     }
     match AbsentAfter::from_millis(policy.absent_after_ms) {
-        usual if usual == AbsentAfter::default() => {}
+        setting if setting == AbsentAfter::default() => {}
         AbsentAfter::Never => lines += &format!("\n{name}: no server becomes absent by itself"),
         _ => {
             lines += &format!(
@@ -160,7 +164,7 @@ fn or_unknown(number: Option<usize>) -> String {
 fn versions(group: &GroupView) -> String {
     let mut versions = or_dash(group.version.as_ref());
     // The version of a branch's release begins with the commit.
-    let commit = group.origin.as_ref().map(commit_in_words);
+    let commit = group.origin.as_ref().map(format_commit);
     if let Some(commit) = commit.filter(|commit| !versions.starts_with(commit.as_str())) {
         versions.push_str(&format!(" ({commit})"));
     }
@@ -176,15 +180,15 @@ mod tests {
     use baton_rollout::cluster::policy::Policy;
 
     use super::*;
-    use crate::views::samples::two_servers;
+    use crate::views::fixtures::two_servers;
 
     #[test]
-    fn an_error_guard_that_is_off_and_a_watch_are_named() {
+    fn policy_lines_show_disabled_error_guard_and_watch() {
         let mut group = two_servers().status.groups.remove(0);
-        let usual = PolicyView::from(&Policy::default());
-        group.policy = Some(usual.clone());
+        let setting = PolicyView::from(&Policy::default());
+        group.policy = Some(setting.clone());
         assert_eq!(policy_lines(&group), "");
-        group.policy = Some(PolicyView { error_guard: false, watch_ms: 600_000, ..usual });
+        group.policy = Some(PolicyView { error_guard: false, watch_ms: 600_000, ..setting });
         assert_eq!(
             policy_lines(&group),
             "\nweb: the error guard is off\nweb: a rollout is watched for 10 min after its last server"

@@ -5,7 +5,7 @@ use std::path::Path;
 use baton_api::view::{PastRolloutView, RolloutState, format_local_time};
 use baton_source::git;
 
-use crate::terminal::output::tell_line;
+use crate::terminal::output::eprint_line;
 
 /// Warns if the commit in service is not in the history of the checkout in `directory`. `past` are the group's rollouts, the latest first.
 pub fn warn(directory: &Path, past: &[PastRolloutView]) {
@@ -23,7 +23,7 @@ pub fn warn(directory: &Path, past: &[PastRolloutView]) {
     };
     let author =
         live.author.as_ref().map(|it| format!(" by {}", it.escape_debug())).unwrap_or_default();
-    tell_line(&format!(
+    eprint_line(&format!(
         "warning: {} runs the commit {commit:.7}{author}, which {} has deployed on {}. This checkout lacks it, so its changes would be undone. To keep them: git pull",
         live.group,
         live.person.escape_debug(),

@@ -1,14 +1,14 @@
 //! Tables and reports that several commands print.
 
+mod batches;
 pub mod causes;
-pub mod data;
+#[cfg(test)]
+pub mod fixtures;
 pub mod groups;
+pub mod leftover_data;
 pub mod lost_commit;
 pub mod rollout;
-#[cfg(test)]
-pub mod samples;
 pub mod transfer;
-mod turns;
 
 use baton_api::view::{AuditView, GateView, PastRolloutView, first_line, format_local_time};
 use baton_release::origin::{Origin, short_commit};
@@ -16,16 +16,16 @@ use baton_release::origin::{Origin, short_commit};
 use crate::terminal::output::{or_dash, table};
 
 /// Formats past rollouts as a table, with or without their groups.
-pub fn past_in_rows(past: &[PastRolloutView], with_groups: bool) -> String {
-    let row = |it: &PastRolloutView| {
+pub fn rollouts_table(past: &[PastRolloutView], with_groups: bool) -> String {
+    let row = |rollout: &PastRolloutView| {
         let cells = [
-            it.group.clone(),
-            format_local_time(it.created_at),
-            it.version.clone(),
-            or_dash(it.commit.as_deref().map(short_commit).as_ref()),
-            or_dash(it.phase.as_ref()),
-            it.requested_by(),
-            it.reason.as_deref().map_or("-", first_line).to_owned(),
+            rollout.group.clone(),
+            format_local_time(rollout.created_at),
+            rollout.version.clone(),
+            or_dash(rollout.commit.as_deref().map(short_commit).as_ref()),
+            or_dash(rollout.phase.as_ref()),
+            rollout.requested_by(),
+            rollout.reason.as_deref().map_or("-", first_line).to_owned(),
         ];
         cells.into_iter().skip((!with_groups).into()).collect()
     };
@@ -35,16 +35,16 @@ pub fn past_in_rows(past: &[PastRolloutView], with_groups: bool) -> String {
 }
 
 /// Formats entries of the audit log as a table.
-pub fn audit_in_rows(entries: &[AuditView]) -> String {
-    let row = |it: &AuditView| {
-        let refused = it.refused.as_ref().map(|why| format!(" (refused: {why})"));
+pub fn audit_table(entries: &[AuditView]) -> String {
+    let row = |entry: &AuditView| {
+        let refused = entry.refused.as_ref().map(|reason| format!(" (refused: {reason})"));
         vec![
-            it.index.to_string(),
-            format_local_time(it.at),
-            it.node.clone(),
-            or_dash(it.person.as_ref()),
-            or_dash(it.key.as_ref()),
-            format!("{}{}", it.what, refused.unwrap_or_default()).replace('\n', " | "),
+            entry.index.to_string(),
+            format_local_time(entry.at),
+            entry.node.clone(),
+            or_dash(entry.person.as_ref()),
+            or_dash(entry.key.as_ref()),
+            format!("{}{}", entry.what, refused.unwrap_or_default()).replace('\n', " | "),
         ]
     };
     let rows: Vec<_> = entries.iter().map(row).collect();
@@ -52,12 +52,12 @@ pub fn audit_in_rows(entries: &[AuditView]) -> String {
 }
 
 /// Returns the first digits of a commit's id, with a plus sign if files had changed since.
-pub fn commit_in_words(origin: &Origin) -> String {
+pub fn format_commit(origin: &Origin) -> String {
     format!("{}{}", origin.short_commit(), if origin.is_modified { "+" } else { "" })
 }
 
 /// Describes a gate with its last result.
-pub fn gate_in_words(gate: &GateView) -> String {
-    let finding = gate.finding.as_ref().map(|finding| format!(": {finding}"));
-    format!("gate {} on {}: {}{}", gate.name, gate.node, gate.state, finding.unwrap_or_default())
+pub fn format_gate(gate: &GateView) -> String {
+    let result = gate.finding.as_ref().map(|result| format!(": {result}"));
+    format!("gate {} on {}: {}{}", gate.name, gate.node, gate.state, result.unwrap_or_default())
 }

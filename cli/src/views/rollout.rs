@@ -18,22 +18,24 @@ use baton_rollout::legacy_text;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::cli::advice::for_reader;
-use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line, tell_line};
+use crate::cli::advice::adapt_to_user;
+use crate::terminal::output::{
+    OutputFormat, eprint_line, or_dash, print_done, print_line, single_line,
+};
 use crate::terminal::progress::bar;
-use crate::views::causes::Causes;
-use crate::views::gate_in_words;
-use crate::views::turns::Turns;
+use crate::views::batches::BatchReporter;
+use crate::views::causes::DelayCauses;
+use crate::views::format_gate;
 
 /// Pause between two lines about the traffic.
-const TRAFFIC_EVERY: Duration = Duration::from_secs(15);
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Time without news after which a log hears what the rollout waits for. An ordinary turn takes less.
-const SILENT_FOR: Duration = Duration::from_secs(30);
+const IDLE_REPORT_DELAY: Duration = Duration::from_secs(30);
 
 /// Reports the progress of a rollout: as a bar on a terminal, as a line for each turn elsewhere, or as one JSON object per event.
-pub struct Report {
-    format: Format,
+pub struct RolloutPrinter {
+    format: OutputFormat,
     bar: Option<ProgressBar>,
     last: Option<RolloutView>,
     /// Nodes already reported as staged. The last view is not enough, as the leader's knowledge comes and goes.
@@ -42,21 +44,21 @@ pub struct Report {
     left_open: BTreeMap<String, u32>,
     /// Results of gates that were reported last, by gate and server.
     gates: BTreeMap<(String, String), GateState>,
-    traffic_told_at: Instant,
+    traffic_printed_at: Instant,
     /// Notes on users' files that were reported, and warnings of visits.
     notes: BTreeSet<String>,
-    causes: Causes,
-    turns: Turns,
-    has_told_wait: bool,
+    causes: DelayCauses,
+    batches: BatchReporter,
+    has_printed_drain_wait: bool,
     /// Time of the last line with news.
-    told_at: Instant,
-    patience: ProgressTimer,
+    last_output_at: Instant,
+    progress_timer: ProgressTimer,
     /// Time at which the reason for a wait of the error guard was reported last.
-    suspicion_told_at: Option<Instant>,
+    suspicion_printed_at: Option<Instant>,
 }
 
-impl Report {
-    pub fn new(format: Format) -> Self {
+impl RolloutPrinter {
+    pub fn new(format: OutputFormat) -> Self {
         Self {
             format,
             bar: bar(format),
@@ -64,14 +66,14 @@ impl Report {
             staged: BTreeSet::new(),
             left_open: BTreeMap::new(),
             gates: BTreeMap::new(),
-            traffic_told_at: Instant::now(),
+            traffic_printed_at: Instant::now(),
             notes: BTreeSet::new(),
-            causes: Causes::default(),
-            turns: Turns::default(),
-            has_told_wait: false,
-            told_at: Instant::now(),
-            patience: ProgressTimer::new(Instant::now()),
-            suspicion_told_at: None,
+            causes: DelayCauses::default(),
+            batches: BatchReporter::default(),
+            has_printed_drain_wait: false,
+            last_output_at: Instant::now(),
+            progress_timer: ProgressTimer::new(Instant::now()),
+            suspicion_printed_at: None,
         }
     }
 
@@ -87,12 +89,15 @@ impl Report {
         let has_trouble = versions.any(|version| {
             version.restarts > 0 || version.requests.is_some_and(|count| count.failed > 0)
         });
-        let pause =
-            if has_trouble || self.format == Format::Json { TRAFFIC_EVERY } else { SILENT_FOR * 4 };
-        if view.over || self.traffic_told_at.elapsed() < pause {
+        let pause = if has_trouble || self.format == OutputFormat::Json {
+            TRAFFIC_INTERVAL
+        } else {
+            IDLE_REPORT_DELAY * 4
+        };
+        if view.over || self.traffic_printed_at.elapsed() < pause {
             return Vec::new();
         }
-        self.traffic_told_at = Instant::now();
+        self.traffic_printed_at = Instant::now();
         Vec::from_iter(traffic(view))
     }
 
@@ -104,7 +109,7 @@ impl Report {
             .flat_map(|node| node.notes.iter().map(move |note| (node, first_line(note))))
         {
             // The first server with a note is named at once, and the others together in the end.
-            let is_due = self.format == Format::Json
+            let is_due = self.format == OutputFormat::Json
                 || view.over
                 || view.phase == RolloutState::Paused
                 || self.notes.insert(note.to_owned());
@@ -119,33 +124,35 @@ impl Report {
     }
 
     /// Returns the warnings of visits, each for the first server that has it, and what holds up the servers.
-    fn new_findings(&mut self, view: &RolloutView) -> Vec<String> {
+    fn new_warnings(&mut self, view: &RolloutView) -> Vec<String> {
         let mut lines = Vec::new();
         for node in &view.nodes {
             let new = node.warnings.iter().filter(|it| self.notes.insert((*it).clone()));
-            lines.extend(new.map(|it| format!("warning: on {}, {}", node.name, first_line(it))));
+            lines.extend(
+                new.map(|warning| format!("warning: on {}, {}", node.name, first_line(warning))),
+            );
             let cause =
                 node.cause.as_deref().filter(|_| node.failure.is_none() && view.reason.is_none());
-            lines.extend(self.causes.news(&node.name, cause));
+            lines.extend(self.causes.update(&node.name, cause));
         }
-        let unread = view.passed_over.iter().map(|it| {
-            format!("warning: the balancer on {it} cannot be read, and the rollback goes on without it. If it still gets requests, some may fail")
+        let unread = view.passed_over.iter().map(|balancer| {
+            format!("warning: the balancer on {balancer} cannot be read, and the rollback goes on without it. If it still gets requests, some may fail")
         });
         lines.extend(unread.filter(|it| self.notes.insert(it.clone())));
         // While a server is on its way, the rollout does not wait for the guard.
         let is_due = view.permits == 0
-            && self.suspicion_told_at.is_none_or(|it| it.elapsed() >= TRAFFIC_EVERY * 2);
+            && self.suspicion_printed_at.is_none_or(|it| it.elapsed() >= TRAFFIC_INTERVAL * 2);
         if let Some(suspicion) = view.suspicion.as_ref().filter(|_| is_due) {
-            self.suspicion_told_at = Some(Instant::now());
+            self.suspicion_printed_at = Some(Instant::now());
             lines.push(format!("the rollout waits for more requests: {suspicion}"));
         }
         lines
     }
 
     /// Names the first server whose drain waits for connections. The others have the same users.
-    fn first_wait(&mut self, view: &RolloutView) -> Option<String> {
+    fn first_drain_wait(&mut self, view: &RolloutView) -> Option<String> {
         let line = view.nodes.iter().find_map(awaited_connections)?;
-        (!std::mem::replace(&mut self.has_told_wait, true)).then_some(line)
+        (!std::mem::replace(&mut self.has_printed_drain_wait, true)).then_some(line)
     }
 
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
@@ -159,57 +166,65 @@ impl Report {
     }
 
     /// Returns a line for each gate that has another result than before. Without a result, the reason of the pause says why.
-    fn new_results(&mut self, view: &RolloutView) -> Vec<String> {
-        let is_result = |it: &&GateView| matches!(it.state, GateState::Passed | GateState::Failed);
+    fn new_gate_results(&mut self, view: &RolloutView) -> Vec<String> {
+        let is_result = |gate_view: &&GateView| {
+            matches!(gate_view.state, GateState::Passed | GateState::Failed)
+        };
         let new = view.gates.iter().filter(is_result).filter(|gate| {
             let key = (gate.name.clone(), gate.node.clone());
             self.gates.insert(key, gate.state) != Some(gate.state)
         });
-        new.map(|gate| first_line(&gate_in_words(gate)).to_owned()).collect()
+        new.map(|gate| first_line(&format_gate(gate)).to_owned()).collect()
     }
 }
 
-impl RolloutReporter for Report {
+impl RolloutReporter for RolloutPrinter {
     fn update(&mut self, view: &RolloutView) {
-        let remarks = [
+        let warnings = [
             self.new_notes(view),
-            self.new_findings(view),
+            self.new_warnings(view),
             self.newly_left_open(view),
             self.due_traffic(view),
         ]
         .concat();
         if let Some(bar) = &self.bar {
-            remarks.iter().for_each(|line| bar.suspend(|| print_line(line)));
+            warnings.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
             bar.set_position((view.arrived + view.prepared) as u64);
-            bar.set_message(in_one_line(&headline(view)).into_owned());
+            bar.set_message(single_line(&headline(view)).into_owned());
         } else {
-            let is_text = self.format == Format::Text;
+            let is_text = self.format == OutputFormat::Text;
             let facts = |view: &RolloutView| {
-                if is_text { [of_rollout(view), failures(view)].concat() } else { events(view) }
+                if is_text {
+                    [rollout_events(view), failures(view)].concat()
+                } else {
+                    json_events(view)
+                }
             };
             let before = self.last.as_ref().map(facts).unwrap_or_default();
-            let mut news =
+            let mut new_lines =
                 Vec::from_iter(facts(view).into_iter().filter(|event| !before.contains(event)));
             let staged = if is_text { Vec::new() } else { self.newly_staged(view) };
             if is_text {
-                let at = if self.last.is_some() { 0 } else { news.len() };
-                news.splice(at..at, self.turns.line(view));
-                news.extend(self.first_wait(view));
+                let at = if self.last.is_some() { 0 } else { new_lines.len() };
+                new_lines.splice(at..at, self.batches.line(view));
+                new_lines.extend(self.first_drain_wait(view));
             }
-            match awaited(view).filter(|_| news.is_empty() && is_text) {
-                Some(_) if self.told_at.elapsed() < SILENT_FOR => {}
-                Some(step) => news.extend(self.patience.poll_line(Instant::now(), &step)),
+            match pending_work(view).filter(|_| new_lines.is_empty() && is_text) {
+                Some(_) if self.last_output_at.elapsed() < IDLE_REPORT_DELAY => {}
+                Some(step) => {
+                    new_lines.extend(self.progress_timer.poll_line(Instant::now(), &step))
+                }
                 None => {
-                    (self.patience, self.told_at) =
+                    (self.progress_timer, self.last_output_at) =
                         (ProgressTimer::new(Instant::now()), Instant::now())
                 }
             }
-            let found = [staged, remarks, self.new_results(view)].concat();
-            for event in found.into_iter().chain(news) {
+            let found = [staged, warnings, self.new_gate_results(view)].concat();
+            for event in found.into_iter().chain(new_lines) {
                 match self.format {
-                    Format::Text => print_line(&event),
-                    Format::Json => print_line(&json!({"event": event}).to_string()),
+                    OutputFormat::Text => print_line(&event),
+                    OutputFormat::Json => print_line(&json!({"event": event}).to_string()),
                 }
             }
         }
@@ -221,16 +236,17 @@ impl RolloutReporter for Report {
             bar.finish_and_clear();
         }
         match self.format {
-            Format::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
-            Format::Text => print_line(&last_word(view)),
+            OutputFormat::Json => print_line(&serde_json::to_string(view).unwrap_or_default()),
+            OutputFormat::Text => print_line(&final_report(view)),
         }
     }
 }
 
 fn headline(view: &RolloutView) -> String {
     let moving: Vec<_> =
-        view.nodes.iter().filter(|node| node.permit.is_some()).map(node_in_words).collect();
-    let reason = view.reason.as_ref().map(|reason| format!(": {}", for_reader(first_line(reason))));
+        view.nodes.iter().filter(|node| node.permit.is_some()).map(format_node).collect();
+    let reason =
+        view.reason.as_ref().map(|reason| format!(": {}", adapt_to_user(first_line(reason))));
     let reason = reason.unwrap_or_default();
     let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
     let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
@@ -251,28 +267,32 @@ fn headline(view: &RolloutView) -> String {
 }
 
 /// Names the work that a rollout waits for. One that is held up has given its reason already.
-fn awaited(view: &RolloutView) -> Option<String> {
-    let task =
-        view.tasks.iter().find_map(|it| Some(format!("task {} on {}", it.name, it.node.as_ref()?)));
+fn pending_work(view: &RolloutView) -> Option<String> {
+    let task = view.tasks.iter().find_map(|candidate| {
+        Some(format!("task {} on {}", candidate.name, candidate.node.as_ref()?))
+    });
     let holders = Vec::from_iter(
         view.nodes.iter().filter(|it| it.permit.is_some()).map(|it| it.name.as_str()),
     );
-    let turn = (!holders.is_empty()).then(|| format!("the turn of {}", holders.join(", ")));
-    let soak =
-        view.soak_left_seconds.map(|it| format!("the soak, with {} left", format_duration(it)));
-    let watch =
-        view.watch_left_seconds.map(|it| format!("the watch, with {} left", format_duration(it)));
-    let step = task.or(turn).or(soak).or(watch).or(view.spread.map(|it| it.to_string()));
-    let goes_on = !view.over && !matches!(view.phase, RolloutState::Blocked | RolloutState::Paused);
-    goes_on.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
+    let batch = (!holders.is_empty()).then(|| format!("the turn of {}", holders.join(", ")));
+    let soak = view
+        .soak_left_seconds
+        .map(|seconds| format!("the soak, with {} left", format_duration(seconds)));
+    let watch = view
+        .watch_left_seconds
+        .map(|seconds| format!("the watch, with {} left", format_duration(seconds)));
+    let step = task.or(batch).or(soak).or(watch).or(view.spread.map(|it| it.to_string()));
+    let is_running =
+        !view.over && !matches!(view.phase, RolloutState::Blocked | RolloutState::Paused);
+    is_running.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
 }
 
 /// Describes the traffic of each version in one line, if there is anything to tell.
 pub fn traffic(view: &RolloutView) -> Option<String> {
     let versions = &view.traffic.as_ref()?.versions;
-    let is_news = versions.iter().any(|it| {
-        it.restarts > 0
-            || it.requests.is_some_and(|count| count.total() + count.details.unanswered > 0)
+    let is_news = versions.iter().any(|version| {
+        version.restarts > 0
+            || version.requests.is_some_and(|count| count.total() + count.details.unanswered > 0)
     });
     let versions = Vec::from_iter(versions.iter().map(ToString::to_string)).join("; ");
     is_news.then(|| format!("{versions} (during the rollout)"))
@@ -280,10 +300,10 @@ pub fn traffic(view: &RolloutView) -> Option<String> {
 
 /// Names the current stage, if there are several, or the step of a blue-green rollout.
 pub fn stage(view: &RolloutView) -> String {
-    view.describe_stage().map(|words| format!(", {words}")).unwrap_or_default()
+    view.describe_stage().map(|message| format!(", {message}")).unwrap_or_default()
 }
 
-fn node_in_words(node: &RolloutNode) -> String {
+fn format_node(node: &RolloutNode) -> String {
     match &node.condition {
         Some(condition) => format!("{} {}", node.name, first_line(condition)),
         None => node.name.clone(),
@@ -291,10 +311,11 @@ fn node_in_words(node: &RolloutNode) -> String {
 }
 
 /// Returns one line for each fact about the current state. The caller skips those that it has already printed.
-/// [`last_word`] prints a service's last lines at the end.
-fn of_rollout(view: &RolloutView) -> Vec<String> {
+/// [`final_report`] prints a service's last lines at the end.
+fn rollout_events(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
-    let reason = view.reason.as_ref().map(|reason| format!(": {}", for_reader(first_line(reason))));
+    let reason =
+        view.reason.as_ref().map(|reason| format!(": {}", adapt_to_user(first_line(reason))));
     let stage = stage(view);
     let phase = match view.phase {
         RolloutState::Forward if view.restart => "restarts the services".to_owned(),
@@ -304,7 +325,7 @@ fn of_rollout(view: &RolloutView) -> Vec<String> {
     if let Some(names) = view.settings.as_ref().filter(|_| !view.over) {
         events.push(format!("rollout {} changes {names}", view.id));
     }
-    // The end and a pause are told by `last_word`, after the last server.
+    // The end and a pause are told by `final_report`, after the last server.
     if !view.over && view.phase != RolloutState::Paused {
         events.push(format!("rollout {} {phase}{stage}{}", view.id, reason.unwrap_or_default()));
     }
@@ -359,8 +380,8 @@ fn awaited_connections(node: &RolloutNode) -> Option<String> {
 }
 
 /// Returns the facts of the rollout, and those of each server, for programs.
-fn events(view: &RolloutView) -> Vec<String> {
-    let mut events = of_rollout(view);
+fn json_events(view: &RolloutView) -> Vec<String> {
+    let mut events = rollout_events(view);
     let target = if view.back || view.phase == RolloutState::RollingBack {
         view.previous.as_ref()
     } else {
@@ -398,7 +419,7 @@ fn events(view: &RolloutView) -> Vec<String> {
     events
 }
 
-fn last_word(view: &RolloutView) -> String {
+fn final_report(view: &RolloutView) -> String {
     let errors = view
         .error_guard
         .as_ref()
@@ -409,11 +430,9 @@ fn last_word(view: &RolloutView) -> String {
     });
     let correction = (view.awaits_correction && !view.awaits_dependency)
         .then(|| "The next deployment replaces this rollout.".to_owned());
-    let port = view
-        .nodes
-        .iter()
-        .filter(|_| view.phase == RolloutState::Done)
-        .find_map(|it| Some(format!("warning: on {}, {}", it.name, it.foreign_port.as_ref()?)));
+    let port = view.nodes.iter().filter(|_| view.phase == RolloutState::Done).find_map(|node| {
+        Some(format!("warning: on {}, {}", node.name, node.foreign_port.as_ref()?))
+    });
     let sites = baton_api::view::SiteView::describe_all(&view.sites).join("\n");
     let sites = Some(sites).filter(|it| !it.is_empty());
     [port, errors, left, sites, Some(result(view)), correction]
@@ -427,7 +446,7 @@ fn result(view: &RolloutView) -> String {
     if let Some(correction) = &view.replaced_by {
         return format!("aborted: the rollout of {correction} has replaced this one");
     }
-    let reason = view.reason.as_deref().map(for_reader).unwrap_or_default();
+    let reason = view.reason.as_deref().map(adapt_to_user).unwrap_or_default();
     match view.phase {
         RolloutState::Done if view.restart => {
             format!(
@@ -452,10 +471,10 @@ fn result(view: &RolloutView) -> String {
 }
 
 /// Warns of a rollout that users will not see. The wait reports a daemon that does not answer.
-async fn tell_why_unseen(context: &ClientContext, group: &GroupName) {
+async fn warn_if_in_maintenance(context: &ClientContext, group: &GroupName) {
     let Ok(groups) = context.client.groups().await else { return };
     if groups.iter().any(|view| view.name == group.as_str() && view.maintenance().is_some()) {
-        tell_line(&format!(
+        eprint_line(&format!(
             "warning: {group} stays in maintenance after this rollout, until: baton group maintenance {group} --end"
         ));
     }
@@ -464,24 +483,29 @@ async fn tell_why_unseen(context: &ClientContext, group: &GroupName) {
 /// Waits for the end of a rollout that this command has started, or says how to wait for it later.
 pub async fn follow(
     context: &ClientContext,
-    format: Format,
+    format: OutputFormat,
     group: &GroupName,
     started: Accepted,
     no_wait: bool,
     timeout: Duration,
 ) -> CommandResult {
-    if format != Format::Json {
-        tell_why_unseen(context, group).await;
+    if format != OutputFormat::Json {
+        warn_if_in_maintenance(context, group).await;
     }
     if !no_wait {
         return wait(context, group, started.rollout, timeout).await;
     }
-    let words = format!(
+    let message = format!(
         "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
     );
-    let which = baton_api::request::RolloutQuery { id: started.rollout.clone() };
-    let version = context.client.rollout(group, &which).await.ok().map(|rollout| rollout.version);
-    done(format, json!({"rollout": started.rollout, "group": group, "version": version}), &words);
+    let selector = baton_api::request::RolloutQuery { id: started.rollout.clone() };
+    let version =
+        context.client.rollout(group, &selector).await.ok().map(|rollout| rollout.version);
+    print_done(
+        format,
+        json!({"rollout": started.rollout, "group": group, "version": version}),
+        &message,
+    );
     Ok(Exit::Done)
 }
 
@@ -502,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_a_release_has_spread_is_told_once_for_each_node() {
+    fn staged_release_is_reported_once_per_node() {
         let node = |name: &str, staged, fetched| RolloutNode {
             name: name.to_owned(),
             standing: MemberState::Counted,
@@ -527,7 +551,7 @@ mod tests {
             node("n3", None, None),
         ];
         let view = RolloutView { nodes, ..view("forward") };
-        let mut report = Report::new(Format::Json);
+        let mut report = RolloutPrinter::new(OutputFormat::Json);
         assert_eq!(report.newly_staged(&view), ["n1 has the whole release v2"]);
         assert!(report.newly_staged(&view).is_empty());
     }
@@ -542,8 +566,10 @@ mod tests {
         let nodes = vec![serde_json::from_value(node).unwrap()];
         let before = RolloutView { reason: Some(reason), nodes, ..view("rolling-back") };
         let after = RolloutView { phase: RolloutState::RolledBack, ..before.clone() };
-        let said = [events(&before), events(&after), vec![last_word(&after)]].concat().join("\n");
-        assert_eq!(said.matches("KeyError").count(), 1, "{said}");
-        assert!(said.contains("web1 failed: ended with exit code 1"), "{said}");
+        let printed = [json_events(&before), json_events(&after), vec![final_report(&after)]]
+            .concat()
+            .join("\n");
+        assert_eq!(printed.matches("KeyError").count(), 1, "{printed}");
+        assert!(printed.contains("web1 failed: ended with exit code 1"), "{printed}");
     }
 }

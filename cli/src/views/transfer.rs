@@ -10,53 +10,53 @@ use baton_api::request::FetchRequest;
 use baton_api::view::{FetchProgress, ReleaseTransferView, format_bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{Format, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{OutputFormat, eprint_line};
 use crate::terminal::progress::bar;
 
 /// Pause between two looks at a transfer.
-pub const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time over which the rate and the peers are counted. Without a terminal, also the pause between two lines.
 const WINDOW: Duration = Duration::from_secs(3);
 
 /// View of one transfer.
-pub struct TransferView {
+pub struct TransferDisplay {
     bar: Option<ProgressBar>,
     /// Time of the next line; `None` if there are no lines.
-    line_at: Option<Instant>,
+    next_line_at: Option<Instant>,
     /// Looks of the last [`WINDOW`], the oldest first.
-    looks: VecDeque<(Instant, ReleaseTransferView)>,
+    samples: VecDeque<(Instant, ReleaseTransferView)>,
     idle: Duration,
 }
 
-impl TransferView {
-    pub fn new(format: Format) -> Self {
+impl TransferDisplay {
+    pub fn new(format: OutputFormat) -> Self {
         let (bar, now) = (bar(format), Instant::now());
-        let line_at = (bar.is_none() && format == Format::Text).then_some(now + WINDOW);
-        Self { bar, line_at, looks: VecDeque::new(), idle: Duration::ZERO }
+        let next_line_at = (bar.is_none() && format == OutputFormat::Text).then_some(now + WINDOW);
+        Self { bar, next_line_at, samples: VecDeque::new(), idle: Duration::ZERO }
     }
 
     pub fn show(&mut self, transfer: &ReleaseTransferView) {
         let now = Instant::now();
-        match self.looks.back() {
+        match self.samples.back() {
             Some((_, last)) if last.bytes_received < transfer.bytes_received => {
                 self.idle = Duration::ZERO
             }
             Some((at, _)) if !transfer.waits_for_disk => self.idle += now - *at,
             _ => {}
         }
-        self.looks.retain(|(at, _)| now - *at <= WINDOW);
-        self.looks.push_back((now, transfer.clone()));
-        let Some((since, before)) = self.looks.front() else { return };
-        let words = in_words(before, transfer, now - *since);
+        self.samples.retain(|(at, _)| now - *at <= WINDOW);
+        self.samples.push_back((now, transfer.clone()));
+        let Some((since, before)) = self.samples.front() else { return };
+        let message = describe(before, transfer, now - *since);
         if let Some(bar) = &self.bar {
             bar.set_length(100);
             bar.set_position(transfer.bytes_have * 100 / transfer.bytes_total.max(1));
-            bar.set_message(words);
-        } else if self.line_at.is_some_and(|at| now >= at) {
-            self.line_at = Some(now + WINDOW);
-            tell_line(&words);
+            bar.set_message(message);
+        } else if self.next_line_at.is_some_and(|at| now >= at) {
+            self.next_line_at = Some(now + WINDOW);
+            eprint_line(&message);
         }
     }
 
@@ -66,18 +66,18 @@ impl TransferView {
     }
 }
 
-impl Drop for TransferView {
+impl Drop for TransferDisplay {
     fn drop(&mut self) {
         self.bar.iter().for_each(ProgressBar::finish_and_clear);
     }
 }
 
-/// Describes a transfer by what has changed in the time that has `passed`.
-fn in_words(before: &ReleaseTransferView, now: &ReleaseTransferView, passed: Duration) -> String {
+/// Describes a transfer by what has changed in the time that has `elapsed`.
+fn describe(before: &ReleaseTransferView, now: &ReleaseTransferView, elapsed: Duration) -> String {
     let share = format!("{} of {}", format_bytes(now.bytes_have), format_bytes(now.bytes_total));
     let new = now.bytes_received.saturating_sub(before.bytes_received);
     let missing = now.bytes_total.saturating_sub(now.bytes_have);
-    if new == 0 || passed.is_zero() {
+    if new == 0 || elapsed.is_zero() {
         let waiting = if now.waits_for_disk {
             "working on the disk"
         } else {
@@ -87,7 +87,7 @@ fn in_words(before: &ReleaseTransferView, now: &ReleaseTransferView, passed: Dur
     }
     let peers =
         now.senders.iter().filter(|(name, sent)| before.senders.get(*name) != Some(sent)).count();
-    let rate = new as f64 / passed.as_secs_f64();
+    let rate = new as f64 / elapsed.as_secs_f64();
     let left =
         HumanDuration(Duration::try_from_secs_f64(missing as f64 / rate).unwrap_or_default());
     let peers = if peers == 1 { "1 peer".to_owned() } else { format!("{peers} peers") };
@@ -95,25 +95,25 @@ fn in_words(before: &ReleaseTransferView, now: &ReleaseTransferView, passed: Dur
 }
 
 /// Pause between two requests for the release while it is being copied.
-const KEEP_EVERY: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks for the release again and again, because the node removes a release that nobody asks for.
-pub async fn keep(shared: &Shared, request: &FetchRequest) -> Infallible {
+pub async fn keep_alive(globals: &GlobalOptions, request: &FetchRequest) -> Infallible {
     loop {
-        tokio::time::sleep(KEEP_EVERY).await;
-        let _ = shared.client().fetch(request).await;
+        tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
+        let _ = globals.client().fetch(request).await;
     }
 }
 
 /// Waits until the release is staged here. Returns its transfer and its directory.
 pub async fn fetch(
-    shared: &Shared,
+    globals: &GlobalOptions,
     request: &FetchRequest,
     timeout: Duration,
 ) -> Result<(ReleaseTransferView, PathBuf), CommandError> {
-    let mut view = TransferView::new(shared.output);
+    let mut view = TransferDisplay::new(globals.output);
     loop {
-        let FetchProgress { transfer, directory } = shared.client().fetch(request).await?;
+        let FetchProgress { transfer, directory } = globals.client().fetch(request).await?;
         if let Some(directory) = directory {
             return Ok((transfer, directory));
         }
@@ -128,7 +128,7 @@ pub async fn fetch(
             );
             return Err(CommandError { message, exit: Exit::TimedOut });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_peers_that_send_now_count() {
+    fn only_currently_sending_peers_are_counted() {
         let with = |web1: u64, web2: u64| ReleaseTransferView {
             bytes_total: 100 << 20,
             bytes_have: (web1 + web2) << 20,
@@ -145,10 +145,10 @@ mod tests {
             senders: [("web1".to_owned(), web1), ("web2".to_owned(), web2)].into(),
             ..ReleaseTransferView::default()
         };
-        let words = in_words(&with(10, 4), &with(10, 10), WINDOW);
-        assert_eq!(words, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");
+        let message = describe(&with(10, 4), &with(10, 10), WINDOW);
+        assert_eq!(message, "20.0 MiB of 100.0 MiB, 2.0 MiB/s from 1 peer, 40 seconds left");
         assert!(
-            in_words(&with(1, 1), &with(1, 1), WINDOW)
+            describe(&with(1, 1), &with(1, 1), WINDOW)
                 .ends_with("waiting for a server that has it")
         );
     }

@@ -9,13 +9,13 @@ pub(crate) type Connection = BufReader<TcpStream>;
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Answer to a request.
-pub struct Answer {
+pub struct RawResponse {
     /// Status code.
     pub status: u16,
     /// Body, without the framing of chunks.
     pub body: Vec<u8>,
     /// Whether the server closes the connection.
-    pub closes: bool,
+    pub closes_connection: bool,
 }
 
 /// Returns whether an idle connection is still open. Its end, or any byte on it, would be readable.
@@ -35,8 +35,8 @@ pub fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
-fn wrong(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
+fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
 /// Sends a request, and reads its answer.
@@ -46,42 +46,42 @@ fn wrong(what: &str) -> io::Error {
 pub fn exchange(
     connection: &mut BufReader<impl Read + Write>,
     request: &[u8],
-) -> io::Result<Answer> {
+) -> io::Result<RawResponse> {
     connection.get_mut().write_all(request)?;
     let mut line = String::new();
     if connection.read_line(&mut line)? == 0 {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed without an answer"));
     }
     let status = line.split(' ').nth(1).and_then(|it| it.parse().ok());
-    let status = status.ok_or_else(|| wrong("an answer without a status"))?;
+    let status = status.ok_or_else(|| invalid_data("an answer without a status"))?;
     let (mut length, mut chunked, mut closes) = (0, false, false);
     loop {
         line.clear();
         if connection.read_line(&mut line)? == 0 {
-            return Err(wrong("closed within the head"));
+            return Err(invalid_data("closed within the head"));
         }
         let head = line.trim().to_ascii_lowercase();
         match head.split_once(':').map(|(name, value)| (name, value.trim())) {
             None => break,
             Some(("content-length", value)) => {
-                length = value.parse().map_err(|_| wrong("a length that is no number"))?;
+                length = value.parse().map_err(|_| invalid_data("a length that is no number"))?;
             }
             Some(("transfer-encoding", value)) => chunked = value == "chunked",
             Some(("connection", value)) => closes = value == "close",
             Some(_) => {}
         }
     }
-    let body = if chunked { read_chunks(connection)? } else { read(connection, length)? };
-    Ok(Answer { status, body, closes })
+    let body = if chunked { read_chunks(connection)? } else { read_body(connection, length)? };
+    Ok(RawResponse { status, body, closes_connection: closes })
 }
 
-fn read(connection: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
+fn read_body(connection: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
     if length > BODY_BYTES_MAX {
-        return Err(wrong("a body that is too large"));
+        return Err(invalid_data("a body that is too large"));
     }
     let mut body = vec![0; length];
     connection.read_exact(&mut body).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => wrong("closed within the body"),
+        io::ErrorKind::UnexpectedEof => invalid_data("closed within the body"),
         _ => error,
     })?;
     Ok(body)
@@ -93,9 +93,10 @@ fn read_chunks(connection: &mut BufReader<impl Read>) -> io::Result<Vec<u8>> {
     loop {
         let mut line = String::new();
         connection.read_line(&mut line)?;
-        let length = usize::from_str_radix(line.trim(), 16).map_err(|_| wrong("no chunk"))?;
-        body.extend(read(connection, length)?);
-        read(connection, "\r\n".len())?;
+        let length =
+            usize::from_str_radix(line.trim(), 16).map_err(|_| invalid_data("no chunk"))?;
+        body.extend(read_body(connection, length)?);
+        read_body(connection, "\r\n".len())?;
         if length == 0 {
             return Ok(body);
         }

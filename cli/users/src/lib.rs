@@ -8,6 +8,6 @@ pub mod probe;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

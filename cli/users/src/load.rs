@@ -1,6 +1,6 @@
 //! Open-loop client: requests begin on schedule, whether or not earlier ones were answered, so that a service that
 //! stalls is not asked less. The client keeps connections and sends bodies, as real clients do.
-//! Only [`Load::start_with_users`] lets requests wait for earlier ones.
+//! Only [`LoadGenerator::start_with_users`] lets requests wait for earlier ones.
 
 use std::io::{self, BufReader};
 use std::net::{SocketAddr, TcpStream};
@@ -11,57 +11,57 @@ use std::sync::atomic::{
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::http::{Answer, Connection, exchange, is_closed, is_open};
-use crate::locked;
+use crate::http::{Connection, RawResponse, exchange, is_closed, is_open};
+use crate::lock;
 
 /// Time limit for the answer to a request.
-const WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of requests in progress. Only a server that answers nobody reaches it; further requests fail.
-const UNDER_WAY_MAX: usize = 1_000;
+const IN_FLIGHT_MAX: usize = 1_000;
 
 /// Maximum number of connections that are kept for later requests.
-const KEPT_MAX: usize = 64;
+const IDLE_CONNECTIONS_MAX: usize = 64;
 
 /// Maximum number of failures whose messages are kept.
-const FAILURES_KEPT: usize = 20;
+const FAILURE_MESSAGES_MAX: usize = 20;
 
 /// Stack size of a thread that handles one request.
-const STACK_BYTES: usize = 128 * 1024;
+const REQUEST_STACK_BYTES: usize = 128 * 1024;
 
 /// Results of the requests.
 #[derive(Clone, Debug, Default)]
-pub struct Served {
+pub struct LoadStats {
     /// Number of requests that were answered or have failed.
     pub requests: u64,
     /// Number of requests without a complete and correct answer.
     pub failed: u64,
     /// Number of requests that were sent again, because the server had closed their kept connection.
-    pub repeated: u64,
+    pub retried: u64,
     /// Messages of the first failures, each with its time since the client's start.
     pub failures: Vec<String>,
     /// Longest delay between the scheduled and the actual start of a request.
-    pub latest: Duration,
+    pub max_start_delay: Duration,
 }
 
 /// Request to a service.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct LoadRequest {
     /// Address of the service, or of its balancer.
-    pub to: SocketAddr,
+    pub address: SocketAddr,
     /// Path to ask for.
     pub path: String,
     /// Body of a POST; `None` for a GET.
     pub body: Option<Vec<u8>>,
     /// Whether the connection is kept for later requests. All such requests must have the same address.
-    pub keep: bool,
+    pub keep_alive: bool,
     /// Answer that counts as a success.
-    pub expects: Expected,
+    pub expected: ExpectedResponse,
 }
 
 /// Answer that counts as a success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedResponse {
     /// Status 200.
     Ok,
     /// Status 200, with the body of the request.
@@ -72,28 +72,34 @@ pub enum Expected {
     PageOr(u16),
 }
 
-impl Request {
+impl LoadRequest {
     /// Returns a GET request over a new connection.
-    pub fn get(to: SocketAddr, path: &str) -> Self {
-        Self { to, path: path.to_owned(), body: None, keep: false, expects: Expected::Ok }
+    pub fn get(address: SocketAddr, path: &str) -> Self {
+        Self {
+            address,
+            path: path.to_owned(),
+            body: None,
+            keep_alive: false,
+            expected: ExpectedResponse::Ok,
+        }
     }
 
     /// Sends the request once, and returns the status of the answer.
     ///
     /// # Errors
     /// There is no whole answer.
-    pub fn status(&self) -> io::Result<u16> {
-        let stream = TcpStream::connect_timeout(&self.to, WITHIN)?;
-        stream.set_read_timeout(Some(WITHIN))?;
-        Ok(exchange(&mut BufReader::new(stream), &self.bytes())?.status)
+    pub fn fetch_status(&self) -> io::Result<u16> {
+        let stream = TcpStream::connect_timeout(&self.address, REQUEST_TIMEOUT)?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        Ok(exchange(&mut BufReader::new(stream), &self.to_bytes())?.status)
     }
 
     fn method(&self) -> &'static str {
         if self.body.is_some() { "POST" } else { "GET" }
     }
 
-    fn bytes(&self) -> Vec<u8> {
-        let connection = if self.keep { "keep-alive" } else { "close" };
+    fn to_bytes(&self) -> Vec<u8> {
+        let connection = if self.keep_alive { "keep-alive" } else { "close" };
         let body = self.body.as_deref().unwrap_or_default();
         let (method, path, length) = (self.method(), &self.path, body.len());
         let head = format!(
@@ -102,63 +108,63 @@ impl Request {
         [head.as_bytes(), body].concat()
     }
 
-    fn check(&self, answer: &Answer) -> Result<(), String> {
-        match (self.expects, answer.status) {
-            (Expected::Echo, 200) if self.body.as_ref() != Some(&answer.body) => {
+    fn check(&self, response: &RawResponse) -> Result<(), String> {
+        match (self.expected, response.status) {
+            (ExpectedResponse::Echo, 200) if self.body.as_ref() != Some(&response.body) => {
                 Err("another body came back".to_owned())
             }
-            (Expected::PageOr(known), status) if status == known => Ok(()),
-            (Expected::Page | Expected::PageOr(_), ..400) | (_, 200) => Ok(()),
+            (ExpectedResponse::PageOr(known), status) if status == known => Ok(()),
+            (ExpectedResponse::Page | ExpectedResponse::PageOr(_), ..400) | (_, 200) => Ok(()),
             (_, status) => Err(format!("status {status}")),
         }
     }
 }
 
 /// Client that sends requests at a steady rate, until it is finished or dropped.
-pub struct Load(Arc<Shared>);
+pub struct LoadGenerator(Arc<Shared>);
 
 struct Shared {
-    begun: Instant,
-    request: Box<dyn Fn(u64) -> Result<Request, String> + Send + Sync>,
+    started_at: Instant,
+    make_request: Box<dyn Fn(u64) -> Result<LoadRequest, String> + Send + Sync>,
     stop: AtomicBool,
     /// Threads that schedule or send requests.
-    under_way: AtomicUsize,
+    active_threads: AtomicUsize,
     /// Number of the next request.
-    next: AtomicU64,
+    next_number: AtomicU64,
     requests: AtomicU64,
-    repeated: AtomicU64,
-    latest: Mutex<Duration>,
+    retried: AtomicU64,
+    max_start_delay: Mutex<Duration>,
     failures: Mutex<(u64, Vec<String>)>,
-    kept: Mutex<Vec<Connection>>,
+    idle_connections: Mutex<Vec<Connection>>,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Starts to send `per_second` requests per second. `request` returns the request with a number, or why that one fails at once.
     pub fn start(
         per_second: u32,
-        request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
+        request: impl Fn(u64) -> Result<LoadRequest, String> + Send + Sync + 'static,
     ) -> Self {
         let shared = Shared::new(1, request);
-        let its = Arc::clone(&shared);
-        std::thread::spawn(move || schedule(&its, per_second));
+        let thread_shared = Arc::clone(&shared);
+        std::thread::spawn(move || schedule(&thread_shared, per_second));
         Self(shared)
     }
 
-    /// Like [`Load::start`], with at most `users` requests in progress. Further ones begin late, and the client catches up afterwards.
+    /// Like [`LoadGenerator::start`], with at most `users` requests in progress. Further ones begin late, and the client catches up afterwards.
     pub fn start_with_users(
         users: usize,
         per_second: u32,
-        request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
+        request: impl Fn(u64) -> Result<LoadRequest, String> + Send + Sync + 'static,
     ) -> Self {
         let shared = Shared::new(users, request);
         // Each user has a thread. On a busy machine, a single thread that starts all requests gets too few turns.
         for _ in 0..users {
-            let its = Arc::clone(&shared);
+            let thread_shared = Arc::clone(&shared);
             std::thread::spawn(move || {
-                while let Some(number) = its.await_next(per_second) {
-                    its.send(number);
+                while let Some(number) = thread_shared.await_next(per_second) {
+                    thread_shared.send(number);
                 }
-                its.under_way.fetch_sub(1, Release);
+                thread_shared.active_threads.fetch_sub(1, Release);
             });
         }
         Self(shared)
@@ -170,23 +176,29 @@ impl Load {
     }
 
     /// Returns the results so far.
-    pub fn served(&self) -> Served {
-        let (failed, failures) = locked(&self.0.failures).clone();
-        let (repeated, latest) = (self.0.repeated.load(Relaxed), *locked(&self.0.latest));
-        Served { requests: self.requests(), repeated, failed, failures, latest }
+    pub fn stats(&self) -> LoadStats {
+        let (failed, failures) = lock(&self.0.failures).clone();
+        let (repeated, latest) = (self.0.retried.load(Relaxed), *lock(&self.0.max_start_delay));
+        LoadStats {
+            requests: self.requests(),
+            retried: repeated,
+            failed,
+            failures,
+            max_start_delay: latest,
+        }
     }
 
     /// Starts no more requests, waits for those in progress, and returns the results.
-    pub fn finish(self) -> Served {
+    pub fn finish(self) -> LoadStats {
         self.0.stop.store(true, Relaxed);
-        while self.0.under_way.load(Acquire) > 0 {
+        while self.0.active_threads.load(Acquire) > 0 {
             std::thread::sleep(Duration::from_millis(10));
         }
-        self.served()
+        self.stats()
     }
 }
 
-impl Drop for Load {
+impl Drop for LoadGenerator {
     fn drop(&mut self) {
         self.0.stop.store(true, Relaxed);
     }
@@ -195,22 +207,22 @@ impl Drop for Load {
 /// Starts each request at its time, in a thread of its own.
 fn schedule(shared: &Arc<Shared>, per_second: u32) {
     while let Some(number) = shared.await_next(per_second) {
-        if let Err(why) = begin(shared, number) {
-            shared.ended(Err(why));
-            shared.under_way.fetch_sub(1, Release);
+        if let Err(reason) = spawn_request(shared, number) {
+            shared.record_result(Err(reason));
+            shared.active_threads.fetch_sub(1, Release);
         }
     }
-    shared.under_way.fetch_sub(1, Release);
+    shared.active_threads.fetch_sub(1, Release);
 }
 
-fn begin(shared: &Arc<Shared>, number: u64) -> Result<(), String> {
-    if shared.under_way.fetch_add(1, Relaxed) > UNDER_WAY_MAX {
+fn spawn_request(shared: &Arc<Shared>, number: u64) -> Result<(), String> {
+    if shared.active_threads.fetch_add(1, Relaxed) > IN_FLIGHT_MAX {
         return Err("too many requests without an answer".to_owned());
     }
-    let its = Arc::clone(shared);
-    let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        its.send(number);
-        its.under_way.fetch_sub(1, Release);
+    let thread_shared = Arc::clone(shared);
+    let started = std::thread::Builder::new().stack_size(REQUEST_STACK_BYTES).spawn(move || {
+        thread_shared.send(number);
+        thread_shared.active_threads.fetch_sub(1, Release);
     });
     started.map(drop).map_err(|error| format!("no thread: {error}"))
 }
@@ -218,19 +230,19 @@ fn begin(shared: &Arc<Shared>, number: u64) -> Result<(), String> {
 impl Shared {
     fn new(
         threads: usize,
-        request: impl Fn(u64) -> Result<Request, String> + Send + Sync + 'static,
+        request: impl Fn(u64) -> Result<LoadRequest, String> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
-            begun: Instant::now(),
-            request: Box::new(request),
+            started_at: Instant::now(),
+            make_request: Box::new(request),
             stop: AtomicBool::new(false),
-            under_way: AtomicUsize::new(threads),
-            next: AtomicU64::new(0),
+            active_threads: AtomicUsize::new(threads),
+            next_number: AtomicU64::new(0),
             requests: AtomicU64::new(0),
-            repeated: AtomicU64::new(0),
-            latest: Mutex::default(),
+            retried: AtomicU64::new(0),
+            max_start_delay: Mutex::default(),
             failures: Mutex::default(),
-            kept: Mutex::default(),
+            idle_connections: Mutex::default(),
         })
     }
 
@@ -239,77 +251,83 @@ impl Shared {
         if self.stop.load(Relaxed) {
             return None;
         }
-        let number = self.next.fetch_add(1, Relaxed);
-        let due = self.begun + Duration::from_secs(number) / per_second;
+        let number = self.next_number.fetch_add(1, Relaxed);
+        let due = self.started_at + Duration::from_secs(number) / per_second;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let mut latest = locked(&self.latest);
+        let mut latest = lock(&self.max_start_delay);
         *latest = due.elapsed().max(*latest);
         Some(number)
     }
 
     fn send(&self, number: u64) {
-        self.ended((self.request)(number).and_then(|request| {
-            let Request { to, path, keep, .. } = &request;
+        self.record_result((self.make_request)(number).and_then(|request| {
+            let LoadRequest { address: to, path, keep_alive: keep, .. } = &request;
             let connection = if *keep { "kept" } else { "new" };
-            self.perform(&request).map_err(|why| {
-                format!("{why}: {} {path} at {to}, on a {connection} connection", request.method())
+            self.perform(&request).map_err(|reason| {
+                format!(
+                    "{reason}: {} {path} at {to}, on a {connection} connection",
+                    request.method()
+                )
             })
         }));
     }
 
-    fn ended(&self, result: Result<(), String>) {
+    fn record_result(&self, result: Result<(), String>) {
         self.requests.fetch_add(1, Relaxed);
-        if let Err(why) = result {
-            let mut failures = locked(&self.failures);
+        if let Err(reason) = result {
+            let mut failures = lock(&self.failures);
             failures.0 += 1;
-            if failures.1.len() < FAILURES_KEPT {
-                failures.1.push(format!("{:.1} s: {why}", self.begun.elapsed().as_secs_f32()));
+            if failures.1.len() < FAILURE_MESSAGES_MAX {
+                failures
+                    .1
+                    .push(format!("{:.1} s: {reason}", self.started_at.elapsed().as_secs_f32()));
             }
         }
     }
 
-    fn perform(&self, request: &Request) -> Result<(), String> {
+    fn perform(&self, request: &LoadRequest) -> Result<(), String> {
         let begun = Instant::now();
-        let kept = if request.keep { self.take_kept() } else { None };
+        let kept = if request.keep_alive { self.take_idle_connection() } else { None };
         let is_kept = kept.is_some();
         let mut connection = match kept {
             Some(kept) => kept,
-            None => self.connect(request.to)?,
+            None => self.connect(request.address)?,
         };
-        let mut answer = exchange(&mut connection, &request.bytes());
+        let mut response = exchange(&mut connection, &request.to_bytes());
         // A server may close an idle connection at the moment at which a request is sent, and HAProxy does so at each reload
         // (configuration manual, "idle-close-on-response"). Browsers then use a new connection.
-        let is_browser = matches!(request.expects, Expected::Page | Expected::PageOr(_));
-        if is_kept && is_browser && answer.as_ref().is_err_and(is_closed) {
-            self.repeated.fetch_add(1, Relaxed);
-            connection = self.connect(request.to)?;
-            answer = exchange(&mut connection, &request.bytes());
+        let is_browser =
+            matches!(request.expected, ExpectedResponse::Page | ExpectedResponse::PageOr(_));
+        if is_kept && is_browser && response.as_ref().is_err_and(is_closed) {
+            self.retried.fetch_add(1, Relaxed);
+            connection = self.connect(request.address)?;
+            response = exchange(&mut connection, &request.to_bytes());
         }
-        let answer = answer.map_err(|error| error.to_string())?;
-        if request.keep && !answer.closes {
-            let mut kept = locked(&self.kept);
-            if kept.len() < KEPT_MAX {
+        let response = response.map_err(|error| error.to_string())?;
+        if request.keep_alive && !response.closes_connection {
+            let mut kept = lock(&self.idle_connections);
+            if kept.len() < IDLE_CONNECTIONS_MAX {
                 kept.push(connection);
             }
         }
-        if begun.elapsed() > WITHIN {
-            return Err(format!("no whole answer within {WITHIN:?}"));
+        if begun.elapsed() > REQUEST_TIMEOUT {
+            return Err(format!("no whole answer within {REQUEST_TIMEOUT:?}"));
         }
-        request.check(&answer)
+        request.check(&response)
     }
 
     /// Takes a kept connection that the server has not closed. Servers may close idle connections at any time.
-    fn take_kept(&self) -> Option<Connection> {
-        let mut kept = locked(&self.kept);
+    fn take_idle_connection(&self) -> Option<Connection> {
+        let mut kept = lock(&self.idle_connections);
         std::iter::from_fn(|| kept.pop()).find(|connection| is_open(connection.get_ref()))
     }
 
-    fn connect(&self, to: SocketAddr) -> Result<Connection, String> {
+    fn connect(&self, address: SocketAddr) -> Result<Connection, String> {
         let connect = || {
-            let stream = TcpStream::connect_timeout(&to, WITHIN)?;
+            let stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(WITHIN))?;
-            stream.set_write_timeout(Some(WITHIN))?;
+            stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+            stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
             Ok(BufReader::new(stream))
         };
         connect().map_err(|error: io::Error| format!("no connection: {error}"))
@@ -323,26 +341,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_is_not_there_or_answers_wrongly_is_a_failure() {
-        let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let load = Load::start(1_000, move |_| Ok(Request::get(nobody, "/")));
-        while load.requests() <= FAILURES_KEPT as u64 {
+    fn refused_connection_or_unexpected_response_counts_as_failure() {
+        let closed_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let load = LoadGenerator::start(1_000, move |_| Ok(LoadRequest::get(closed_address, "/")));
+        while load.requests() <= FAILURE_MESSAGES_MAX as u64 {
             std::thread::yield_now();
         }
-        let served = load.finish();
-        assert_eq!((served.failed, served.failures.len()), (served.requests, FAILURES_KEPT));
-        assert!(served.failures[0].contains("no connection"), "{served:?}");
+        let stats = load.finish();
+        assert_eq!((stats.failed, stats.failures.len()), (stats.requests, FAILURE_MESSAGES_MAX));
+        assert!(stats.failures[0].contains("no connection"), "{stats:?}");
 
         let passes = |expects, status, body: &[u8]| {
-            let request =
-                Request { body: Some(b"sent".to_vec()), expects, ..Request::get(nobody, "/") };
-            request.check(&Answer { status, body: body.to_vec(), closes: false }).is_ok()
+            let request = LoadRequest {
+                body: Some(b"sent".to_vec()),
+                expected: expects,
+                ..LoadRequest::get(closed_address, "/")
+            };
+            request
+                .check(&RawResponse { status, body: body.to_vec(), closes_connection: false })
+                .is_ok()
         };
-        assert!(passes(Expected::Echo, 200, b"sent") && !passes(Expected::Echo, 200, b"other"));
-        assert!(passes(Expected::Ok, 200, b"") && !passes(Expected::Ok, 404, b""));
-        assert!(passes(Expected::Page, 302, b"") && !passes(Expected::Page, 404, b""));
         assert!(
-            passes(Expected::PageOr(405), 405, b"") && !passes(Expected::PageOr(405), 403, b"")
+            passes(ExpectedResponse::Echo, 200, b"sent")
+                && !passes(ExpectedResponse::Echo, 200, b"other")
+        );
+        assert!(passes(ExpectedResponse::Ok, 200, b"") && !passes(ExpectedResponse::Ok, 404, b""));
+        assert!(
+            passes(ExpectedResponse::Page, 302, b"") && !passes(ExpectedResponse::Page, 404, b"")
+        );
+        assert!(
+            passes(ExpectedResponse::PageOr(405), 405, b"")
+                && !passes(ExpectedResponse::PageOr(405), 403, b"")
         );
     }
 }

@@ -9,41 +9,41 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Interval between two probes of an address, far shorter than the shortest restart.
-const EVERY: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Longest wait that counts toward a time limit. A wait that took longer shows that the prober itself had no processor, which
 /// says nothing about the service.
-const SLICE: Duration = Duration::from_millis(50);
+const READ_SLICE: Duration = Duration::from_millis(50);
 
 /// Returns the body of a 200 from `path`.
 ///
 /// # Errors
-/// Any other answer, or none that is complete `within` this time, in words.
-pub fn ask(address: SocketAddr, path: &str, within: Duration) -> Result<String, String> {
+/// Any other answer, or none that is complete `timeout` this time, in words.
+pub fn fetch_body(address: SocketAddr, path: &str, timeout: Duration) -> Result<String, String> {
     let failed = |error: std::io::Error| error.to_string();
-    let mut stream = TcpStream::connect_timeout(&address, within).map_err(failed)?;
-    stream.set_read_timeout(Some(SLICE)).map_err(failed)?;
+    let mut stream = TcpStream::connect_timeout(&address, timeout).map_err(failed)?;
+    stream.set_read_timeout(Some(READ_SLICE)).map_err(failed)?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).map_err(failed)?;
-    let (mut answer, mut part, mut left) = (Vec::new(), [0; 4096], within);
+    let (mut response, mut part, mut left) = (Vec::new(), [0; 4096], timeout);
     loop {
-        let begun = Instant::now();
+        let read_started = Instant::now();
         match stream.read(&mut part) {
             Ok(0) => break,
-            Ok(read) => answer.extend(part.iter().take(read)),
+            Ok(read) => response.extend(part.iter().take(read)),
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
             Err(error) => return Err(failed(error)),
         }
-        left = left.saturating_sub(begun.elapsed().min(SLICE));
+        left = left.saturating_sub(read_started.elapsed().min(READ_SLICE));
         if left.is_zero() {
-            return Err(format!("no answer within {within:?}"));
+            return Err(format!("no answer within {timeout:?}"));
         }
     }
-    body_of(&String::from_utf8_lossy(&answer))
+    parse_body(&String::from_utf8_lossy(&response))
 }
 
-fn body_of(answer: &str) -> Result<String, String> {
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no whole answer")?;
+fn parse_body(response: &str) -> Result<String, String> {
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("no whole answer")?;
     let length = |line: &str| {
         line.to_lowercase().strip_prefix("content-length:")?.trim().parse::<usize>().ok()
     };
@@ -58,36 +58,40 @@ fn body_of(answer: &str) -> Result<String, String> {
 
 /// Result of one probe.
 #[derive(Debug)]
-pub struct Probe {
+pub struct ProbeSample {
     /// Index of the address.
     pub index: usize,
     /// Start of the probe.
-    pub began: Instant,
+    pub started_at: Instant,
     /// Body of the answer, or why the service is not ready.
-    pub answer: Result<String, String>,
+    pub result: Result<String, String>,
 }
 
 /// Probes `/ready` with a thread for each address, until it is dropped.
-pub struct Prober {
+pub struct ReadinessProber {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Prober {
-    /// Starts to probe, with this time for each answer. Each thread tells its results to its own copy of `tell`.
+impl ReadinessProber {
+    /// Starts to probe, with this time for each answer. Each thread tells its results to its own copy of `report`.
     pub fn start(
         addresses: &[SocketAddr],
-        within: Duration,
-        tell: impl FnMut(Probe) + Clone + Send + 'static,
+        timeout: Duration,
+        report: impl FnMut(ProbeSample) + Clone + Send + 'static,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let watch = |(index, address): (usize, SocketAddr)| {
-            let (stop, mut tell) = (Arc::clone(&stop), tell.clone());
+            let (stop, mut report) = (Arc::clone(&stop), report.clone());
             std::thread::spawn(move || {
                 while !stop.load(Relaxed) {
                     let began = Instant::now();
-                    tell(Probe { index, began, answer: ask(address, "/ready", within) });
-                    std::thread::sleep(EVERY.saturating_sub(began.elapsed()));
+                    report(ProbeSample {
+                        index,
+                        started_at: began,
+                        result: fetch_body(address, "/ready", timeout),
+                    });
+                    std::thread::sleep(PROBE_INTERVAL.saturating_sub(began.elapsed()));
                 }
             })
         };
@@ -96,7 +100,7 @@ impl Prober {
     }
 }
 
-impl Drop for Prober {
+impl Drop for ReadinessProber {
     /// Waits for the probes in progress, so that no result comes later.
     fn drop(&mut self) {
         self.stop.store(true, Relaxed);
@@ -109,13 +113,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_answer_is_none() {
-        assert_eq!(body_of("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv1").unwrap(), "v1");
-        assert!(body_of("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv").is_err());
+    fn truncated_response_is_an_error() {
+        assert_eq!(parse_body("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv1").unwrap(), "v1");
+        assert!(parse_body("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nv").is_err());
     }
 
     #[test]
-    fn an_answer_that_only_trickles_is_too_late() {
+    fn trickling_response_times_out() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let trickle = std::thread::spawn(move || {
@@ -127,7 +131,10 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(50));
             }
         });
-        assert!(ask(([127, 0, 0, 1], port).into(), "/ready", Duration::from_millis(500)).is_err());
+        assert!(
+            fetch_body(([127, 0, 0, 1], port).into(), "/ready", Duration::from_millis(500))
+                .is_err()
+        );
         trickle.join().unwrap();
     }
 }

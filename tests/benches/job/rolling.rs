@@ -6,7 +6,7 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::ports::free_port;
 use baton_tests::programs::service;
-use baton_users::load::{Load, Request};
+use baton_users::load::{LoadGenerator, LoadRequest};
 
 use crate::median;
 use crate::servers::{self, PORT, SERVICE, get, seconds};
@@ -63,7 +63,8 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
         tool.prepare(&lab, options);
         let front = (lab["lb1"].address, 80).into();
         wait("the balancer serves", || get(front, "/").ok());
-        let load = Load::start(REQUESTS_PER_SECOND, move |_| Ok(Request::get(front, "/")));
+        let load =
+            LoadGenerator::start(REQUESTS_PER_SECOND, move |_| Ok(LoadRequest::get(front, "/")));
         let timelines = Vec::from_iter((1..=runs).map(|number| {
             servers::build(&lab, number, FILES, CHANGED);
             let version = format!("v{number}");

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use baton_tests::client::{Client, Served};
+use baton_tests::client::{Client, LoadStats};
 use baton_tests::guide::{Step, all_steps};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
@@ -188,7 +188,7 @@ fn follow_the_guide(shop: &Shop) {
     assert_eq!(said, "blue task of shop\n");
     without_baton(&lab);
     eprintln!("{:.1} s: {served:?}", begun.elapsed().as_secs_f32());
-    let failed: Vec<&Served> = served.iter().filter(|served| served.failed > 0).collect();
+    let failed: Vec<&LoadStats> = served.iter().filter(|served| served.failed > 0).collect();
     if !failed.is_empty() {
         // HAProxy names the server of each failed request, and where it failed.
         let log = "journalctl --unit=haproxy --output=short-precise | grep -v ' 200 ' | tail -n 60";

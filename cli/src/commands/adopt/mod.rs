@@ -1,6 +1,6 @@
 //! `baton adopt` and `baton unadopt`: take over a service that runs already, and give it back.
 
-mod others;
+mod remote_servers;
 
 use std::path::PathBuf;
 
@@ -10,11 +10,11 @@ use baton_files::engine::ContainerEngine;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_provision::adoption::{self, AdoptOptions, unadopt};
 
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::RelayedCommand;
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::ssh::destination;
-use others::Others;
+use crate::ssh::parse_destination;
+use remote_servers::RemoteServers;
 
 /// Adopt a service that runs under systemd or in a container, without a restart.
 ///
@@ -66,10 +66,10 @@ pub struct Arguments {
     #[arg(long)]
     replace: bool,
     /// Server on which to adopt the same service over ssh; separate several by commas.
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = parse_destination)]
     with: Vec<String>,
     /// Server with the nginx or HAProxy in front of the group, to be configured over ssh.
-    #[arg(long, value_name = "HOST", value_parser = destination)]
+    #[arg(long, value_name = "HOST", value_parser = parse_destination)]
     balancer: Option<String>,
     /// Print what would be written, and change nothing.
     #[arg(long)]
@@ -100,16 +100,15 @@ pub struct UnadoptArguments {
 }
 
 /// Adopts the service, here and on the other servers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let (first, others) = match &shared.laptop {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let (first, others) = match &globals.laptop {
         // With --ssh, that server logs in to the others.
-        Some(laptop) if laptop.is_named => {
-            return Relay::typed()?.run(&laptop.enter_named()?).await;
+        Some(laptop) if laptop.is_explicit => {
+            return RelayedCommand::from_command_line()?.run(&laptop.connect_explicit()?).await;
         }
-        Some(laptop) => {
-            Others::open(laptop, &arguments).map(|(first, others)| (Some(first), others))?
-        }
-        None => (None, Others::connect(&arguments)?),
+        Some(laptop) => RemoteServers::connect_from_laptop(laptop, &arguments)
+            .map(|(first, others)| (Some(first), others))?,
+        None => (None, RemoteServers::connect(&arguments)?),
     };
     let Arguments {
         units,
@@ -143,8 +142,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         config,
     };
     let exit = match first {
-        Some(server) => Relay::new(others::words(&request)).run(&server).await?,
-        None => adoption::run(&shared.context(), &request).await?,
+        Some(server) => {
+            RelayedCommand::new(remote_servers::adopt_args(&request)).run(&server).await?
+        }
+        None => adoption::run(&globals.client_context(), &request).await?,
     };
     if exit == Exit::Done && !dry_run {
         others.adopt(&request)?;
@@ -153,8 +154,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
 }
 
 /// Ends the adoption on this server.
-pub async fn unadopt(shared: &Shared, arguments: UnadoptArguments) -> CommandResult {
+pub async fn unadopt(globals: &GlobalOptions, arguments: UnadoptArguments) -> CommandResult {
     let UnadoptArguments { group, last, config } = arguments;
-    let group = group.resolve(&shared.client()).await?;
-    unadopt::run(&shared.context(), &group, last, &config).await
+    let group = group.resolve(&globals.client()).await?;
+    unadopt::run(&globals.client_context(), &group, last, &config).await
 }

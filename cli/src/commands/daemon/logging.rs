@@ -15,7 +15,7 @@ use tracing_subscriber::registry::LookupSpan;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// Beginnings of targets as filters name them, and as the code that logs has them.
-const MOVED: [(&str, &str); 8] = [
+const TARGET_ALIASES: [(&str, &str); 8] = [
     ("baton_node::net", "baton_net"),
     ("baton_node::balancer", "baton_balancer"),
     ("baton_node::service", "baton_service"),
@@ -27,7 +27,7 @@ const MOVED: [(&str, &str); 8] = [
 ];
 
 /// Returns a filter in which `baton_node` also stands for the crates below that one.
-fn with_crates(filter: &str) -> String {
+fn expand_aliases(filter: &str) -> String {
     let parts = |directive| {
         str::split_at(directive, directive.find(['[', '=']).unwrap_or(str::len(directive)))
     };
@@ -35,37 +35,37 @@ fn with_crates(filter: &str) -> String {
         Vec::from_iter(filter.split(',').map(parts).filter(|(target, _)| !target.is_empty()));
     // Of two directives for one target, the later one counts. That must be the more exact one.
     directives.sort_by_key(|(target, _)| target.len());
-    let twins = directives.iter().flat_map(|(target, rest)| {
-        MOVED.iter().filter_map(move |(old, new)| {
+    let aliased = directives.iter().flat_map(|(target, rest)| {
+        TARGET_ALIASES.iter().filter_map(move |(old, new)| {
             let below = target.strip_prefix(old).or(old.starts_with(target).then_some(""))?;
             Some(format!("{new}{below}{rest}"))
         })
     });
-    Vec::from_iter(twins.chain([filter.to_owned()])).join(",")
+    Vec::from_iter(aliased.chain([filter.to_owned()])).join(",")
 }
 
 /// Starts the log. `RUST_LOG` chooses what it contains.
 pub fn start(format: LogFormat) {
-    let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let chosen = chosen.and_then(|it| EnvFilter::try_new(with_crates(&it)).ok());
-    let quiet = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
-    let log = tracing_subscriber::fmt().with_env_filter(chosen.unwrap_or_else(quiet));
+    let filter = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let filter = filter.and_then(|directives| EnvFilter::try_new(expand_aliases(&directives)).ok());
+    let default_filter = || EnvFilter::new("info,libp2p_swarm=warn,libp2p_tcp=warn");
+    let log = tracing_subscriber::fmt().with_env_filter(filter.unwrap_or_else(default_filter));
     let log = log.with_ansi(stderr().is_terminal()).with_writer(stderr);
-    match (format, Journal::of_stderr()) {
+    match (format, JournalSocket::for_stderr()) {
         (LogFormat::Json, _) => log.json().flatten_event(true).init(),
         (LogFormat::Auto, Some(journal)) => {
-            log.event_format(JournalEntry).with_writer(journal).init()
+            log.event_format(JournalFormatter).with_writer(journal).init()
         }
         (LogFormat::Auto | LogFormat::Text, _) => log.init(),
     }
 }
 
 /// Socket to journald.
-struct Journal(UnixDatagram);
+struct JournalSocket(UnixDatagram);
 
-impl Journal {
+impl JournalSocket {
     /// Returns the journal if the standard error leads there. The variable alone may be inherited.
-    fn of_stderr() -> Option<Self> {
+    fn for_stderr() -> Option<Self> {
         let stream = rustix::fs::fstat(stderr()).ok()?;
         let is_journal =
             std::env::var("JOURNAL_STREAM").ok()? == format!("{}:{}", stream.st_dev, stream.st_ino);
@@ -73,7 +73,7 @@ impl Journal {
     }
 }
 
-impl<'a> MakeWriter<'a> for Journal {
+impl<'a> MakeWriter<'a> for JournalSocket {
     type Writer = &'a Self;
 
     fn make_writer(&'a self) -> &'a Self {
@@ -81,7 +81,7 @@ impl<'a> MakeWriter<'a> for Journal {
     }
 }
 
-impl Write for &Journal {
+impl Write for &JournalSocket {
     /// Sends one entry. If that fails, its lines go to the standard error.
     fn write(&mut self, entry: &[u8]) -> io::Result<usize> {
         self.0
@@ -95,9 +95,9 @@ impl Write for &Journal {
 }
 
 /// Format of journald's native protocol. The message repeats the fields, because `journalctl` shows nothing else by default.
-struct JournalEntry;
+struct JournalFormatter;
 
-impl<S, N> FormatEvent<S, N> for JournalEntry
+impl<S, N> FormatEvent<S, N> for JournalFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -122,7 +122,7 @@ where
             Level::INFO => 6,
             _ => 7,
         };
-        let mut fields = Fields(String::new());
+        let mut fields = JournalFields(String::new());
         event.record(&mut fields);
         write!(
             entry,
@@ -134,9 +134,9 @@ where
 }
 
 /// Lines `BATON_NAME=value`.
-struct Fields(String);
+struct JournalFields(String);
 
-impl Visit for Fields {
+impl Visit for JournalFields {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() != "message" {
             let name = field.name().to_ascii_uppercase().replace('.', "_");
@@ -159,8 +159,8 @@ mod tests {
     use super::*;
 
     /// Returns whether a filter lets through a line of `debug` from the code for nginx, and one from the store.
-    fn shown(filter: &str) -> [bool; 2] {
-        let log = tracing_subscriber::fmt().with_env_filter(with_crates(filter)).finish();
+    fn enabled_targets(filter: &str) -> [bool; 2] {
+        let log = tracing_subscriber::fmt().with_env_filter(expand_aliases(filter)).finish();
         tracing::subscriber::with_default(log, || {
             [
                 tracing::enabled!(target: "baton_balancer::nginx::controller", Level::DEBUG),
@@ -170,11 +170,11 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_for_a_module_of_the_daemon_holds_in_the_crate_that_has_the_module() {
-        assert_eq!(shown("info"), [false, false]);
-        assert_eq!(shown("info,baton_node=debug"), [true, true]);
-        assert_eq!(shown("baton_node::balancer::nginx=debug"), [true, false]);
-        assert_eq!(shown("baton_node::balancer=warn,baton_node=debug"), [false, true]);
-        assert_eq!(shown("baton_node=debug,baton_host::store=warn"), [true, false]);
+    fn baton_node_filters_also_apply_to_aliased_crates() {
+        assert_eq!(enabled_targets("info"), [false, false]);
+        assert_eq!(enabled_targets("info,baton_node=debug"), [true, true]);
+        assert_eq!(enabled_targets("baton_node::balancer::nginx=debug"), [true, false]);
+        assert_eq!(enabled_targets("baton_node::balancer=warn,baton_node=debug"), [false, true]);
+        assert_eq!(enabled_targets("baton_node=debug,baton_host::store=warn"), [true, false]);
     }
 }

@@ -1,6 +1,6 @@
 //! `baton daemon`: runs the daemon.
 
-mod key_flags;
+mod config_flags;
 mod logging;
 
 use std::os::unix::process::CommandExt as _;
@@ -13,11 +13,11 @@ use baton_host::config::Config;
 use baton_host::keys::KeyError;
 use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
-use key_flags::KeyFlags;
+use config_flags::ConfigFlags;
 
+use crate::options::global::GlobalOptions;
 use crate::options::node_config::load_config;
-use crate::options::shared::Shared;
-use crate::terminal::output::tell_line;
+use crate::terminal::output::eprint_line;
 
 /// Run the daemon until it is told to stop.
 ///
@@ -39,47 +39,47 @@ pub struct Arguments {
     #[arg(long, hide = true)]
     token: Option<String>,
     #[command(flatten)]
-    keys: KeyFlags,
+    keys: ConfigFlags,
 }
 
 /// Reads the config and runs the node.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     if arguments.example_config {
         crate::terminal::output::print_line(&Config::example());
         return Ok(Exit::Done);
     }
     let Arguments { config, token, keys, .. } = arguments;
     if token.is_some() {
-        tell_line(
+        eprint_line(
             "warning: other users of this machine can see a token in arguments: use --token-file",
         );
     }
-    let shared = shared.clone();
+    let globals = globals.clone();
     let load = move || {
-        load_config(&shared, config.clone(), |key| {
+        load_config(&globals, config.clone(), |key| {
             if key == "token" { token.clone() } else { keys.get(key) }
         })
     };
     let config = load()?;
     logging::start(config.monitoring.log_format);
-    let ended =
+    let result =
         baton_node::daemon::run(config, Arc::new(move || load().map_err(|it| it.message))).await;
     if let Err(
         error @ DaemonError::Node(NodeError::RestartAfterRestore | NodeError::RestartForReload),
-    ) = &ended
+    ) = &result
     {
-        tell_line(&error.to_string());
+        eprint_line(&error.to_string());
         // Not every daemon has a service manager that would start it again.
-        let mut words = std::env::args_os();
-        let name = words.next().unwrap_or_default();
+        let mut args = std::env::args_os();
+        let name = args.next().unwrap_or_default();
         return Err(CommandError::error(
             Command::new(std::env::current_exe().map_err(CommandError::error)?)
                 .arg0(name)
-                .args(words)
+                .args(args)
                 .exec(),
         ));
     }
-    ended.map_err(|error| CommandError {
+    result.map_err(|error| CommandError {
         message: error.to_string(),
         exit: match error {
             // This code keeps a service manager from restarting the daemon before a person has acted.

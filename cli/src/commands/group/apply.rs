@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use baton_api::exit::{CommandResult, Exit};
 use serde_json::{Value, json};
 
-use super::change::{Approval, Change, Proposal, Source};
-use super::consent::{has_work, listed};
-use super::options::Options;
-use super::order::Applied;
+use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};
+use super::consent::{has_work, join_names};
+use super::options::DocumentOptions;
+use super::submit::AppliedChange;
 use crate::laptop::relay;
 use crate::options::document;
-use crate::options::domain::{DomainOptions, SiteFiles};
-use crate::options::shared::Shared;
+use crate::options::domain::{DomainOptions, SiteFileOptions};
+use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
-use crate::provision::settings::{view_of, warn_of_effects};
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::done;
+use crate::provision::settings::{fetch_group, warn_of_effects};
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::print_done;
 
 /// Give a group the settings of a file, as baton group show prints it. A key that the file leaves out gets its default.
 ///
@@ -31,54 +31,54 @@ pub struct Arguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    files: SiteFiles,
+    files: SiteFileOptions,
     #[command(flatten)]
-    approval: Approval,
+    approval: ApprovalOptions,
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments { file, dry_run, files, approval }: Arguments,
 ) -> CommandResult {
     let mut document = document::read(if relay::is_relayed() { Path::new("-") } else { &file })?;
     let site = DomainOptions::from(files);
-    site.check_beside(&document)?;
+    site.check_matches_document(&document)?;
     document.own_certificate &= !document.domains.is_empty();
-    let change = Change {
-        is_default_chosen: false,
+    let change = GroupChange {
+        is_default_server_implied: false,
         group: document.name.clone(),
-        source: Source::File(Box::new(document)),
-        options: Options::beside_file(site),
+        source: ChangeSource::File(Box::new(document)),
+        options: DocumentOptions::for_apply(site),
         approval,
     };
-    let mesh = Mesh::of(shared)?;
+    let mesh = MeshHandle::connect(globals)?;
     if dry_run {
         let status = mesh.status().await?;
         let proposal = change.propose(&mesh, &status).await?;
-        let unset = status
+        let missing_balancers = status
             .group(&change.group)
             .map(|view| balancers::missing(view, &proposal.after.balancers))
             .unwrap_or_default();
-        let lacking = &proposal.unprepared(&status) | &unset;
-        let mut result = result(&proposal, !lacking.is_empty());
-        result["unprepared"] = json!(lacking);
-        let preparation =
-            (!lacking.is_empty()).then(|| format!("\nto be prepared: {}", listed(&lacking)));
-        done(
-            shared.output,
+        let unprovisioned = &proposal.unprovisioned(&status) | &missing_balancers;
+        let mut result = result_json(&proposal, !unprovisioned.is_empty());
+        result["unprepared"] = json!(unprovisioned);
+        let provisioning = (!unprovisioned.is_empty())
+            .then(|| format!("\nto be prepared: {}", join_names(&unprovisioned)));
+        print_done(
+            globals.output,
             result,
             &format!(
                 "{}{}\nnothing was changed",
-                proposal.in_words(),
-                preparation.unwrap_or_default()
+                proposal.describe(),
+                provisioning.unwrap_or_default()
             ),
         );
         return Ok(Exit::Done);
     }
-    change.run(shared, &mesh, async |change, applied| report(shared, change, applied).await).await
+    change.run(globals, &mesh, async |change, applied| report(globals, change, applied).await).await
 }
 
-fn result(Proposal { after, preview, .. }: &Proposal, sets_up: bool) -> Value {
+fn result_json(ChangeProposal { after, preview, .. }: &ChangeProposal, sets_up: bool) -> Value {
     let mut result = json!(preview);
     result["group"] = json!(after.name);
     result["changed"] = json!(has_work(preview) || sets_up);
@@ -86,20 +86,20 @@ fn result(Proposal { after, preview, .. }: &Proposal, sets_up: bool) -> Value {
 }
 
 async fn report(
-    shared: &Shared,
-    Change { group, .. }: &Change,
-    Applied { proposal, mut lines, .. }: Applied,
+    globals: &GlobalOptions,
+    GroupChange { group, .. }: &GroupChange,
+    AppliedChange { proposal, mut lines, .. }: AppliedChange,
 ) -> CommandResult {
-    let result = result(&proposal, !lines.is_empty());
-    warn_of_effects(shared, group).await;
+    let result = result_json(&proposal, !lines.is_empty());
+    warn_of_effects(globals, group).await;
     lines.push(format!(
         "{group} has the settings of the file{}",
         if has_work(&proposal.preview) { "" } else { " already" }
     ));
     lines.extend(super::create::next_step(
-        &view_of(shared, group).await?,
+        &fetch_group(globals, group).await?,
         proposal.before.persist != proposal.after.persist,
     ));
-    done(shared.output, result, &lines.join("\n"));
+    print_done(globals.output, result, &lines.join("\n"));
     Ok(Exit::Done)
 }

@@ -16,20 +16,20 @@ use baton_rollout::cluster::document::preview::ChangePreview;
 use baton_rollout::cluster::document::values::ConfigValue as _;
 use baton_rollout::cluster::policy::PolicyChange;
 
-use super::options::Options;
-use super::order::Applied;
-use crate::laptop::relay::{self, Feed, Relay};
-use crate::options::domain::Merge;
-use crate::options::shared::Shared;
-use crate::provision::lines;
-use crate::provision::preparation::Consent;
-use crate::ssh::mesh::{Mesh, Step};
+use super::options::DocumentOptions;
+use super::submit::AppliedChange;
+use crate::laptop::relay::{self, RelayInput, RelayedCommand};
+use crate::options::domain::DomainMerge;
+use crate::options::global::GlobalOptions;
+use crate::provision::servers::ProvisionOptions;
+use crate::provision::snippets;
+use crate::ssh::steps::{MeshHandle, SetupStep};
 
 /// Options by which a person agrees to a change.
 #[derive(Debug, clap::Args)]
-pub struct Approval {
+pub struct ApprovalOptions {
     #[command(flatten)]
-    pub consent: Consent,
+    pub consent: ProvisionOptions,
     /// Let --yes also remove servers and balancers, close a port to which users come, and take a domain from another group. A file also needs it to remove a domain or a path of persist.
     #[arg(long)]
     pub allow_removal: bool,
@@ -39,7 +39,7 @@ pub struct Approval {
 }
 
 /// Origin of the new document.
-pub enum Source {
+pub enum ChangeSource {
     /// `group create`, whose lists add.
     Create,
     /// `group set`, with its policy and the paths that leave `persist`.
@@ -49,46 +49,55 @@ pub enum Source {
 }
 
 /// Change that a person asks for.
-pub struct Change {
+pub struct GroupChange {
     pub group: GroupName,
-    pub source: Source,
-    pub options: Options,
-    pub approval: Approval,
+    pub source: ChangeSource,
+    pub options: DocumentOptions,
+    pub approval: ApprovalOptions,
     /// Whether baton has added `--default-server` to the options.
-    pub is_default_chosen: bool,
+    pub is_default_server_implied: bool,
 }
 
 /// Change beside the present document.
-pub struct Proposal {
+pub struct ChangeProposal {
     pub before: GroupDocument,
     pub after: GroupDocument,
     pub generation: u64,
     pub preview: ChangePreview,
 }
 
-impl Change {
-    pub fn new(group: GroupName, source: Source, options: Options, approval: Approval) -> Self {
-        Self { group, source, options, approval, is_default_chosen: false }
+impl GroupChange {
+    pub fn new(
+        group: GroupName,
+        source: ChangeSource,
+        options: DocumentOptions,
+        approval: ApprovalOptions,
+    ) -> Self {
+        Self { group, source, options, approval, is_default_server_implied: false }
     }
 
     pub fn is_file(&self) -> bool {
-        matches!(self.source, Source::File(_))
+        matches!(self.source, ChangeSource::File(_))
     }
 
     /// Returns the document that is to replace this one.
-    pub fn applied_to(&self, before: &GroupDocument) -> Result<GroupDocument, CommandError> {
+    pub fn apply_to(&self, before: &GroupDocument) -> Result<GroupDocument, CommandError> {
         let mut after = GroupDocument { generation: None, ..before.clone() };
         match &self.source {
-            Source::Create => {}
-            Source::Set(policy, unkept) => {
+            ChangeSource::Create => {}
+            ChangeSource::Set(policy, removed_paths) => {
                 after.policy = after.policy.with_change(policy);
-                after.persist.retain(|path| !unkept.contains(path));
+                after.persist.retain(|path| !removed_paths.contains(path));
             }
-            Source::File(document) => after.clone_from(document),
+            ChangeSource::File(document) => after.clone_from(document),
         }
         self.options.edit(
             &mut after,
-            if matches!(self.source, Source::Create) { Merge::Add } else { Merge::Replace },
+            if matches!(self.source, ChangeSource::Create) {
+                DomainMerge::Add
+            } else {
+                DomainMerge::Replace
+            },
         )?;
         Ok(after)
     }
@@ -96,26 +105,26 @@ impl Change {
     /// Asks the mesh what the change would do.
     pub async fn propose(
         &self,
-        mesh: &Mesh,
+        mesh: &MeshHandle,
         status: &MeshStatus,
-    ) -> Result<Proposal, CommandError> {
+    ) -> Result<ChangeProposal, CommandError> {
         let view = status.group(&self.group);
         let has_documents =
             status.level.as_ref().is_some_and(|level| Level(level.highest) >= Level::SIXTH);
         let DocumentView { document: before, generation, .. } = match has_documents {
-            true => mesh.take(Step::Document(self.group.clone())).await?,
+            true => mesh.run_step(SetupStep::Document(self.group.clone())).await?,
             false if self.is_file() => {
                 return Err(CommandError::refused(
                     "the servers have an older baton, which takes no such file: baton upgrade",
                 ));
             }
-            false => of_older_baton(&self.group, view),
+            false => legacy_document(&self.group, view),
         };
-        let after = self.applied_to(&before)?;
-        check_front(view, &before, &after)?;
+        let after = self.apply_to(&before)?;
+        check_frontend(view, &before, &after)?;
         let preview = match has_documents {
             true => {
-                mesh.take(Step::Preview(Box::new(DocumentRequest::preview(
+                mesh.run_step(SetupStep::Preview(Box::new(DocumentRequest::preview(
                     after.clone(),
                     generation,
                 ))))
@@ -138,68 +147,76 @@ impl Change {
             }
             false => ChangePreview::default(),
         };
-        Ok(Proposal { before, after, generation, preview })
+        Ok(ChangeProposal { before, after, generation, preview })
     }
 
     /// Makes the change. `report` runs on the server that has given the order.
     pub async fn run(
         mut self,
-        shared: &Shared,
-        mesh: &Mesh,
-        report: impl AsyncFnOnce(&Self, Applied) -> CommandResult,
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+        report: impl AsyncFnOnce(&Self, AppliedChange) -> CommandResult,
     ) -> CommandResult {
-        let is_plain = !self.is_file() && !self.options.concern_servers();
-        let mut prepared = match relay::is_relayed() || is_plain {
+        let is_plain = !self.is_file() && !self.options.affects_servers();
+        let mut provisioned = match relay::is_relayed() || is_plain {
             true => None,
-            false => Some(self.prepare(shared, mesh).await?),
+            false => Some(self.provision(globals, mesh).await?),
         };
         // A new server is compared with the lines of the mesh. A new group can have them only once it exists.
-        let (group, mut own) =
-            (self.group.clone(), prepared.as_mut().and_then(|prepared| prepared.lines.take()));
+        let (group, mut snippets) = (
+            self.group.clone(),
+            provisioned.as_mut().and_then(|provisioned| provisioned.snippets.take()),
+        );
         let mut store = async || {
-            if own.is_none() || mesh.status().await?.group(&group).is_none() {
+            if snippets.is_none() || mesh.status().await?.group(&group).is_none() {
                 return Ok(());
             }
-            let own = own.take().unwrap_or_default();
-            let hash = (!own.0.is_empty()).then(|| own.hash());
-            lines::store(mesh, &group, own).await?;
-            hash.iter().for_each(|hash| shared.tell(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
+            let snippets = snippets.take().unwrap_or_default();
+            let hash = (!snippets.0.is_empty()).then(|| snippets.hash());
+            snippets::store(mesh, &group, snippets).await?;
+            hash.iter().for_each(|hash| globals.print_progress(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
             Ok::<_, CommandError>(())
         };
         store().await?;
         let outcome = match mesh {
-            Mesh::There(server) => self.relayed()?.run(server).await,
-            Mesh::Here(_) => async { report(&self, self.order(shared).await?).await }.await,
+            MeshHandle::Ssh(server) => self.relay_command()?.run(server).await,
+            MeshHandle::Local(_) => {
+                async { report(&self, self.submit(globals).await?).await }.await
+            }
         };
         let stored = store().await;
         let outcome = outcome.and_then(|exit| stored.map(|()| exit));
-        match (prepared, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
-            (Some(prepared), Exit::Done) => self.clean_up(shared, mesh, prepared).await?,
+        match (provisioned, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
+            (Some(provisioned), Exit::Done) => self.clean_up(globals, mesh, provisioned).await?,
             // A repeated command no longer sees who has lost a role.
-            (Some(prepared), Exit::Paused) => prepared.warn_of_setups("to remove it afterwards"),
+            (Some(provisioned), Exit::Paused) => {
+                provisioned.warn_about_leftovers("to remove it afterwards")
+            }
             _ => {}
         }
         outcome
     }
 
-    fn relayed(&self) -> Result<Relay, CommandError> {
+    fn relay_command(&self) -> Result<RelayedCommand, CommandError> {
         let seen = self
             .approval
             .seen_generation
             .map(|generation| format!("--seen-generation={generation}"));
-        let relay = Relay::typed()?
+        let relay = RelayedCommand::from_command_line()?
             .with_option("--builder", self.options.builder.as_deref())
-            .with_further(seen)
-            .with_further(self.is_default_chosen.then(|| "--default-server".to_owned()));
+            .with_extra_option(seen)
+            .with_extra_option(
+                self.is_default_server_implied.then(|| "--default-server".to_owned()),
+            );
         Ok(match &self.source {
-            Source::File(document) => relay.with_input(Feed::Text(document.to_toml())),
+            ChangeSource::File(document) => relay.with_input(RelayInput::Text(document.to_toml())),
             _ => relay,
         })
     }
 }
 
 /// Returns as much of a document as the preparation of servers with baton 0.5 needs.
-fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
+fn legacy_document(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
     let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
     let names = |all: &BTreeSet<String>| {
         all.iter().filter_map(|name| NodeName::parse_value(name).ok()).collect_set()
@@ -220,12 +237,12 @@ fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
 }
 
 /// Refuses a front that the log would take, as the API builds one in several steps, but that a command cannot finish.
-pub fn check_front(
+pub fn check_frontend(
     view: Option<&GroupView>,
     before: &GroupDocument,
     after: &GroupDocument,
 ) -> Result<(), CommandError> {
-    let (group, refuse) = (&after.name, |why: String| Err(CommandError::refused(why)));
+    let (group, refuse) = (&after.name, |reason: String| Err(CommandError::refused(reason)));
     if !after.behind.is_empty() && !after.balancers.is_empty() {
         return refuse("a group has either --balancer, which baton steers, or --behind".to_owned());
     }

@@ -5,12 +5,12 @@ use baton_base::id::NodeName;
 use baton_rollout::cluster::document::preview::{ChangePreview, RemovedItem};
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
-use super::change::{Change, Proposal};
-use crate::options::document::outdated_file;
-use crate::provision::preparation::Agreement;
-use crate::terminal::output::tell_line;
+use super::change::{ChangeProposal, GroupChange};
+use crate::options::document::outdated_file_error;
+use crate::provision::servers::ProvisionConfirmation;
+use crate::terminal::output::eprint_line;
 
-pub fn listed<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
+pub fn join_names<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
     Vec::from_iter(names.into_iter().map(NodeName::as_str)).join(", ")
 }
 
@@ -23,8 +23,8 @@ pub fn has_work(preview: &ChangePreview) -> bool {
         || !preview.leaves.is_empty()
 }
 
-impl Proposal {
-    pub fn in_words(&self) -> String {
+impl ChangeProposal {
+    pub fn describe(&self) -> String {
         let (Self { before, after, preview, .. }, group) = (self, &self.after.name);
         let verb = match preview.differences.is_empty() {
             _ if preview.creates => "is new:",
@@ -42,7 +42,8 @@ impl Proposal {
         );
         lines.extend(preview.data.iter().map(|(server, places)| format!("users lose what only {server} has in {}. It stays on that disk, and baton copies none of it", places.join(", "))));
         if !preview.restarts.is_empty() {
-            lines.push(format!("the service restarts in turn on {}", listed(&preview.restarts)));
+            lines
+                .push(format!("the service restarts in turn on {}", join_names(&preview.restarts)));
         } else if !preview.creates && !after.balancers.is_subset(&before.balancers) {
             lines.push(
                 "a service that runs restarts in turn, so that it trusts the new balancer"
@@ -54,7 +55,7 @@ impl Proposal {
         if !preview.joined.is_empty() {
             lines.push(format!(
                 "staying, because a token or node.toml has brought them: {}",
-                listed(&preview.joined)
+                join_names(&preview.joined)
             ));
         }
         if preview.overwrites {
@@ -64,35 +65,35 @@ impl Proposal {
     }
 }
 
-impl Change {
+impl GroupChange {
     /// Shows a change that needs consent, and returns the state before the question. An option that names what goes is consent itself.
     pub fn agreement(
         &mut self,
-        proposal: &Proposal,
-        lines: Option<&ConfigSnippets>,
-    ) -> Result<Agreement, CommandError> {
+        proposal: &ChangeProposal,
+        snippets: Option<&ConfigSnippets>,
+    ) -> Result<ProvisionConfirmation, CommandError> {
         let (preview, given) = (&proposal.preview, &self.approval.consent.given);
-        let is_unnamed = |removal: &RemovedItem| {
+        let is_implicit = |removal: &RemovedItem| {
             !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
         };
-        let asks = if self.is_file() {
+        let needs_confirmation = if self.is_file() {
             has_work(preview)
         } else {
-            preview.removals.iter().any(is_unnamed)
+            preview.removals.iter().any(is_implicit)
         };
-        if !asks {
+        if !needs_confirmation {
             if proposal.before.kind != proposal.after.kind {
                 preview
                     .removals
                     .iter()
-                    .for_each(|removal| tell_line(&format!("warning: {removal}")));
+                    .for_each(|removal| eprint_line(&format!("warning: {removal}")));
             }
             self.approval.seen_generation = self.is_file().then_some(proposal.generation);
-            return Ok(given.agreement(lines));
+            return Ok(given.confirmation(snippets));
         }
-        tell_line(&proposal.in_words());
+        eprint_line(&proposal.describe());
         if given.yes && preview.overwrites {
-            return Err(outdated_file(proposal.generation));
+            return Err(outdated_file_error(proposal.generation));
         }
         if given.yes && !self.approval.allow_removal && !preview.removals.is_empty() {
             return Err(CommandError::refused(
@@ -100,6 +101,6 @@ impl Change {
             ));
         }
         self.approval.seen_generation = Some(proposal.generation);
-        Ok(given.agreement(lines).with_question())
+        Ok(given.confirmation(snippets).with_prompt())
     }
 }

@@ -9,13 +9,13 @@ use baton_files::runnable::SERVICE_FILE;
 use baton_provision::conversion::{ConversionProposal, ConversionTarget, keys};
 use serde_json::json;
 
-use crate::maintenance::turns::Turns;
+use crate::maintenance::queue::MaintenanceQueue;
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
-use crate::options::shared::Shared;
 use crate::provision::conversion;
-use crate::provision::preparation::{self, Yes};
-use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::{done, printable, tell_line};
+use crate::provision::servers::{self, ConfirmOptions};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::terminal::output::{eprint_line, print_done, printable};
 
 /// Let baton write the units of an adopted service, so that a second port, blue-green, runtimes and the workers of baton.toml work.
 ///
@@ -39,15 +39,15 @@ pub struct Arguments {
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments { group, back, dry_run, yes }: Arguments,
 ) -> CommandResult {
     let (mesh, target) = (
-        Mesh::of(shared)?,
+        MeshHandle::connect(globals)?,
         if back { ConversionTarget::Adopted } else { ConversionTarget::Written },
     );
     let status = mesh.status().await?;
-    let group = group.option().among(&status.groups)?;
+    let group = group.into_option().select(&status.groups)?;
     if status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
         return Err(CommandError::refused(
             "a conversion needs level 6. Once all servers have this version of baton: baton level raise",
@@ -62,16 +62,22 @@ pub async fn run(
             ),
         });
     }
-    let (mut turns, mut logins) = (Turns::of(&mesh, &status, &group).await?, Vec::new());
-    for server in &turns.left {
-        logins.push(preparation::enter(shared, server).await?);
+    let (mut turns, mut logins) =
+        (MaintenanceQueue::for_group(&mesh, &status, &group).await?, Vec::new());
+    for server in &turns.remaining {
+        logins.push(servers::connect(globals, server).await?);
     }
-    let steps =
-        logins.iter().map(|login| (login.clone(), Step::ProposeConversion(group.clone(), target)));
+    let steps = logins
+        .iter()
+        .map(|login| (login.clone(), SetupStep::ProposeConversion(group.clone(), target)));
     let proposals: Vec<ConversionProposal> =
-        preparation::on_all(steps.collect(), "Nothing was changed").await?;
+        servers::run_on_all(steps.collect(), "Nothing was changed").await?;
     let mut plans = Vec::from_iter(
-        turns.left.iter().cloned().zip(proposals.iter().map(|proposal| proposal.shown.clone())),
+        turns
+            .remaining
+            .iter()
+            .cloned()
+            .zip(proposals.iter().map(|proposal| proposal.shown.clone())),
     );
     let ConversionProposal { keys, port, .. } = proposals
         .first()
@@ -83,14 +89,14 @@ pub async fn run(
         plan.notes.push(format!("the units differ, which ends with the first release that has [run]. There they are:\n{}", other.keys));
     }
     let service = status.group(&group).and_then(|view| view.service.as_deref());
-    let is_delicate = !back && keys::may_have_secret(&keys);
-    if is_delicate {
-        tell_line(
+    let may_leak_secret = !back && keys::may_have_secret(&keys);
+    if may_leak_secret {
+        eprint_line(
             "warning: a command may have a secret, so baton.toml stays as it is. Add the keys yourself, and give a secret by baton env set",
         );
     }
-    let file = project_file(service)
-        .filter(|_| !back && !is_delicate)
+    let file = read_project_file(service)
+        .filter(|_| !back && !may_leak_secret)
         .and_then(|text| keys::add_to_file(&text, &keys, &port));
     if !back {
         let heading = if file.is_some() {
@@ -98,37 +104,37 @@ pub async fn run(
         } else {
             "keys for baton.toml, whose health check must use ${port}:"
         };
-        tell_line(&printable(&format!("{heading}\n\n{keys}")));
+        eprint_line(&printable(&format!("{heading}\n\n{keys}")));
     }
-    Yes::plain(yes || dry_run).agreement(None).ask(&plans)?;
+    ConfirmOptions::without_snippets(yes || dry_run).confirmation(None).confirm(&plans)?;
 
     let mut servers =
-        turns.left.iter().cloned().zip(logins.into_iter().zip(proposals)).collect_map();
+        turns.remaining.iter().cloned().zip(logins.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {
         status
             .maintenance
             .iter()
-            .any(|open| open.node == *server && open.work == conversion::work(&group))
+            .any(|open| open.node == *server && open.work == conversion::work_description(&group))
     };
     servers.retain(|server, (_, proposal)| {
         !proposal.shown.changes.is_empty() || is_unfinished(server)
     });
-    turns.left.retain(|server| servers.contains_key(server));
+    turns.remaining.retain(|server| servers.contains_key(server));
     let result =
         json!({"group": group, "changed": !servers.is_empty() || file.is_some(), "keys": keys});
     if dry_run {
-        done(shared.output, result, "nothing was changed");
+        print_done(globals.output, result, "nothing was changed");
         return Ok(Exit::Done);
     }
     let units = if back { "your own units" } else { "baton's units" };
     turns
-        .take(shared, |server| {
+        .run(globals, |server| {
             let (found, group, server) = (servers.remove(server), group.clone(), server.to_owned());
             async move {
                 let (login, proposal) = found
                     .ok_or_else(|| CommandError::error(format!("{server} has had its turn")))?;
                 login
-                    .take::<()>(Step::Convert(group, target, Box::new(proposal)))
+                    .run_step::<()>(SetupStep::Convert(group, target, Box::new(proposal)))
                     .await
                     .map_err(|failed| without_progress(&server, failed))?;
                 Ok(format!("serves from {units}"))
@@ -144,12 +150,12 @@ pub async fn run(
     } else {
         ""
     };
-    done(shared.output, result, &format!("done: {group} runs in {units}{next}"));
+    print_done(globals.output, result, &format!("done: {group} runs in {units}{next}"));
     Ok(Exit::Done)
 }
 
 /// Returns the text of the `baton.toml` in this directory, unless that is the project of another service.
-fn project_file(service: Option<&str>) -> Option<String> {
+fn read_project_file(service: Option<&str>) -> Option<String> {
     let text = std::fs::read_to_string(SERVICE_FILE).ok()?;
     let table: toml::Table = text.parse().ok()?;
     table.get("service").is_none_or(|named| named.as_str() == service).then_some(text)

@@ -5,13 +5,13 @@ use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use serde_json::json;
 
-use super::change::{Approval, Change, Source};
-use super::options::Options;
-use super::order::Applied;
-use crate::options::shared::Shared;
-use crate::provision::settings::{view_of, warn_of_effects};
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::done;
+use super::change::{ApprovalOptions, ChangeSource, GroupChange};
+use super::options::DocumentOptions;
+use super::submit::AppliedChange;
+use crate::options::global::GlobalOptions;
+use crate::provision::settings::{fetch_group, warn_of_effects};
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::print_done;
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
@@ -30,37 +30,37 @@ pub struct Arguments {
     /// Name of the group.
     group: GroupName,
     #[command(flatten)]
-    options: Options,
+    options: DocumentOptions,
     #[command(flatten, next_help_heading = "Consent")]
-    approval: Approval,
+    approval: ApprovalOptions,
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments { group, options, approval }: Arguments,
 ) -> CommandResult {
-    let change = Change::new(group, Source::Create, options, approval);
+    let change = GroupChange::new(group, ChangeSource::Create, options, approval);
     change
-        .run(shared, &Mesh::of(shared)?, async |change, applied| {
-            report(shared, change, applied).await
+        .run(globals, &MeshHandle::connect(globals)?, async |change, applied| {
+            report(globals, change, applied).await
         })
         .await
 }
 
 async fn report(
-    shared: &Shared,
-    Change { group, options, .. }: &Change,
-    Applied { earlier, mut lines, .. }: Applied,
+    globals: &GlobalOptions,
+    GroupChange { group, options, .. }: &GroupChange,
+    AppliedChange { previous_settings: earlier, mut lines, .. }: AppliedChange,
 ) -> CommandResult {
-    let view = view_of(shared, group).await?;
-    warn_of_effects(shared, group).await;
+    let view = fetch_group(globals, group).await?;
+    warn_of_effects(globals, group).await;
     lines.extend(next_step(&view, !options.persist.is_empty()));
     if lines.is_empty() {
         lines.push(format!("{group} is defined"));
     }
     let changed = earlier.as_ref() != Some(&view.settings);
-    done(
-        shared.output,
+    print_done(
+        globals.output,
         json!({"group": group, "changed": changed, "settings": view.settings, "certificates": view.front.certificates}),
         &lines.join("\n"),
     );

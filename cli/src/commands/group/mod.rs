@@ -10,25 +10,25 @@ mod consent;
 mod convert;
 mod create;
 mod options;
-mod order;
+mod provisioning;
 mod remove;
-mod servers;
+mod restarts;
 mod set;
 mod show;
+mod submit;
 mod suspend;
-mod turns;
 
 use baton_api::exit::{CommandResult, Exit};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::suspension::SuspensionKind;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::terminal::output;
 use crate::views::groups::groups_table;
 
 /// Subcommands of `baton group`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum GroupSubcommand {
     Create(Box<create::Arguments>),
     Set(Box<set::SetArguments>),
     Apply(apply::Arguments),
@@ -53,20 +53,22 @@ pub enum Command {
     Remove(remove::Arguments),
 }
 
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: GroupSubcommand) -> CommandResult {
     match command {
-        Command::Create(arguments) => create::run(shared, *arguments).await,
-        Command::Set(arguments) => set::run(shared, *arguments).await,
-        Command::Apply(arguments) => apply::run(shared, arguments).await,
-        Command::Show { group } => show::run(shared, group).await,
-        Command::Remove(arguments) => remove::run(shared, arguments).await,
-        Command::Maintenance(arguments) => {
-            suspend::run(shared, SuspensionKind::Maintenance, arguments).await
+        GroupSubcommand::Create(arguments) => create::run(globals, *arguments).await,
+        GroupSubcommand::Set(arguments) => set::run(globals, *arguments).await,
+        GroupSubcommand::Apply(arguments) => apply::run(globals, arguments).await,
+        GroupSubcommand::Show { group } => show::run(globals, group).await,
+        GroupSubcommand::Remove(arguments) => remove::run(globals, arguments).await,
+        GroupSubcommand::Maintenance(arguments) => {
+            suspend::run(globals, SuspensionKind::Maintenance, arguments).await
         }
-        Command::Freeze(arguments) => suspend::run(shared, SuspensionKind::Freeze, arguments).await,
-        Command::Convert(arguments) => convert::run(shared, arguments).await,
-        Command::List => {
-            output::show(shared.output, &shared.client().groups().await?, |groups| {
+        GroupSubcommand::Freeze(arguments) => {
+            suspend::run(globals, SuspensionKind::Freeze, arguments).await
+        }
+        GroupSubcommand::Convert(arguments) => convert::run(globals, arguments).await,
+        GroupSubcommand::List => {
+            output::show(globals.output, &globals.client().groups().await?, |groups| {
                 groups_table(groups)
             });
             Ok(Exit::Done)

@@ -12,16 +12,16 @@ use baton_rollout::cluster::document::values::{
 use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::external_balancer::IpNetwork;
 
-use super::builder::NONE;
-use crate::options::behind::BehindOptions;
-use crate::options::domain::{DomainOptions, Merge};
+use super::builder::NO_BUILDER;
+use crate::options::domain::{DomainMerge, DomainOptions};
+use crate::options::external_balancer::ExternalBalancerOptions;
 use crate::options::value::parse_item;
-use crate::provision::preparation;
-use crate::ssh::destination;
+use crate::provision::servers;
+use crate::ssh::parse_destination;
 
 /// Options for all but the policy.
 #[derive(Debug, Default, clap::Args)]
-pub struct Options {
+pub struct DocumentOptions {
     /// Servers of the mesh that run the service, separated by commas. `group create` adds them, and `group set` takes all others out.
     #[arg(long, alias = "server", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
     pub servers: Vec<NodeName>,
@@ -29,10 +29,10 @@ pub struct Options {
     #[arg(long = "balancer", alias = "balancers", value_name = "SERVER", value_delimiter = ',', value_parser = or_none::<NodeName>)]
     balancers: Vec<OrNone<NodeName>>,
     /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
-    #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
+    #[arg(long, ignore_case = true, value_parser = servers::kind_parser())]
     pub kind: Option<GroupKind>,
     /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
-    #[arg(long, value_name = "SERVER", value_parser = destination)]
+    #[arg(long, value_name = "SERVER", value_parser = parse_destination)]
     pub builder: Option<String>,
     /// Port of the service, which baton.toml has as ${port}. For a new one, the servers restart in turn.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
@@ -58,7 +58,7 @@ pub struct Options {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     pub default_server: Option<bool>,
     #[command(flatten)]
-    pub outer: BehindOptions,
+    pub outer: ExternalBalancerOptions,
     /// How long nginx waits for the service during a request, or none for the default of 1h.
     #[arg(long, value_name = "TIME", value_parser = or_none::<ConfigDuration>)]
     request_timeout: Option<OrNone<ConfigDuration>>,
@@ -87,9 +87,9 @@ fn parse_var(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-impl Options {
+impl DocumentOptions {
     /// Returns the options that a file cannot hold.
-    pub fn beside_file(site: DomainOptions) -> Self {
+    pub fn for_apply(site: DomainOptions) -> Self {
         Self { site, ..Self::default() }
     }
 
@@ -103,13 +103,13 @@ impl Options {
     }
 
     /// Whether the options may need a person's consent, or root on a server.
-    pub fn concern_servers(&self) -> bool {
+    pub fn affects_servers(&self) -> bool {
         !(self.servers.is_empty() && self.balancers.is_empty() && self.builder.is_none())
-            || self.concern_setup()
+            || self.affects_provisioning()
     }
 
     /// Whether they say something about the files that root writes on the servers.
-    pub fn concern_setup(&self) -> bool {
+    pub fn affects_provisioning(&self) -> bool {
         let values = [
             self.kind.is_some(),
             self.port.is_some(),
@@ -119,13 +119,13 @@ impl Options {
             !self.cdn.is_empty(),
         ];
         values.contains(&true)
-            || self.outer.are_given()
-            || self.site.are_given()
+            || self.outer.is_any_set()
+            || self.site.is_any_set()
             || self.site.files.lines.is_given()
     }
 
     /// Whether they name ports or paths.
-    pub fn concern_layout(&self) -> bool {
+    pub fn affects_layout(&self) -> bool {
         self.port.is_some()
             || self.second_port.is_some()
             || !self.persist.is_empty()
@@ -137,19 +137,23 @@ impl Options {
         self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
-    pub fn edit(&self, document: &mut GroupDocument, merge: Merge) -> Result<(), CommandError> {
-        document.servers.retain(|_| merge == Merge::Add || self.servers.is_empty());
+    pub fn edit(
+        &self,
+        document: &mut GroupDocument,
+        merge: DomainMerge,
+    ) -> Result<(), CommandError> {
+        document.servers.retain(|_| merge == DomainMerge::Add || self.servers.is_empty());
         document.servers.extend(self.servers.iter().cloned());
-        document.balancers.retain(|_| merge == Merge::Add || self.balancers.is_empty());
+        document.balancers.retain(|_| merge == DomainMerge::Add || self.balancers.is_empty());
         document.balancers.extend(self.balancers());
         if let Some(builder) = &self.builder {
-            document.builder = (builder != NONE)
+            document.builder = (builder != NO_BUILDER)
                 .then(|| builder.parse())
                 .transpose()
                 .map_err(CommandError::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
-        let behind = self.outer.applied_to(document.external_balancer().as_ref())?;
+        let behind = self.outer.apply_to(document.external_balancer().as_ref())?;
         if behind.is_some() && document.behind.is_empty() {
             document.second_port =
                 document.second_port.or(document.port.and_then(|port| port.checked_add(1)));
@@ -163,7 +167,7 @@ impl Options {
             .disposable
             .retain(|_| self.disposable.is_empty() || !values(&self.disposable).is_empty());
         document.disposable.extend(values(&self.disposable));
-        if let Some(domains) = self.site.applied_to(&document.served_domains(), merge)? {
+        if let Some(domains) = self.site.apply_to(&document.served_domains(), merge)? {
             (document.domains, document.own_certificate) =
                 (domains.names, domains.has_own_certificate);
         }

@@ -12,19 +12,19 @@ use baton_base::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::laptop::relay::{self, Relay};
-use crate::options::shared::Shared;
-use crate::provision::lines::local_setups;
-use crate::provision::removal::{is_system_node, undo_on};
-use crate::provision::settings::view_of;
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::{done, is_affirmed};
+use crate::laptop::relay::{self, RelayedCommand};
+use crate::options::global::GlobalOptions;
+use crate::provision::removal::{is_system_node, undo_on_servers};
+use crate::provision::settings::fetch_group;
+use crate::provision::snippets::local_setups;
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::{confirm_explicitly, print_done};
 
 /// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
-const STOPPED_WITHIN: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause between two looks at the servers.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Remove a group, and stop its service on all its servers at once.
 ///
@@ -42,11 +42,11 @@ pub struct Arguments {
 }
 
 /// Removes a group from the mesh, and then from its servers.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    if relay::is_relayed() || (shared.laptop.is_none() && !is_system_node(shared)) {
-        return remove(shared, arguments).await;
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    if relay::is_relayed() || (globals.laptop.is_none() && !is_system_node(globals)) {
+        return remove_from_mesh(globals, arguments).await;
     }
-    let (mesh, group) = (Mesh::of(shared)?, arguments.group.clone());
+    let (mesh, group) = (MeshHandle::connect(globals)?, arguments.group.clone());
     let status = mesh.status().await?;
     let mut setups = local_setups(&mesh, &status).await;
     setups.retain(|_, setup| {
@@ -71,34 +71,37 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let is_gone = status.group(&group).is_none() && !status.uncleared.contains_key(group.as_str());
     let exit = match &mesh {
         _ if is_gone && !servers.is_empty() => {
-            done(
-                shared.output,
+            print_done(
+                globals.output,
                 json!({"group": group, "servers": [], "not_stopped": []}),
                 &format!("{group} was removed earlier"),
             );
             Exit::Done
         }
-        Mesh::There(server) => Relay::typed()?.run(server).await?,
-        Mesh::Here(_) => remove(shared, arguments).await?,
+        MeshHandle::Ssh(server) => RelayedCommand::from_command_line()?.run(server).await?,
+        MeshHandle::Local(_) => remove_from_mesh(globals, arguments).await?,
     };
     if exit == Exit::Done {
-        undo_on(shared, &status, &group, &servers).await;
+        undo_on_servers(globals, &status, &group, &servers).await;
     }
     Ok(exit)
 }
 
-async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> CommandResult {
-    let client = shared.client();
+async fn remove_from_mesh(
+    globals: &GlobalOptions,
+    Arguments { group, yes }: Arguments,
+) -> CommandResult {
+    let client = globals.client();
     let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
     let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
     let servers: Vec<_> = nodes.map(|it| it.name).collect();
     let effect = format!("this stops the service of {group} on {}", servers.join(", "));
-    if !servers.is_empty() && !yes && !is_affirmed(&format!("{effect}. Go on?")) {
+    if !servers.is_empty() && !yes && !confirm_explicitly(&format!("{effect}. Go on?")) {
         return Err(CommandError::refused(format!(
             "{effect}. To do so: baton group remove {group} --yes"
         )));
     }
-    let settings = view_of(shared, &group).await.map(|it| it.settings).unwrap_or_default();
+    let settings = fetch_group(globals, &group).await.map(|it| it.settings).unwrap_or_default();
     let has_table = |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
     let configured = Vec::from_iter(servers.iter().filter(has_table).map(String::as_str));
     let status = client.status().await?;
@@ -107,45 +110,49 @@ async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Command
     if !is_under_way {
         client.remove_group(&group, &AdminRequest { person: user_name() }).await?;
     }
-    let left = wait_for_servers(&client, &group).await?;
-    let mut words = format!("{group} is removed");
-    if !left.is_empty() {
-        let left = Vec::from_iter(left.iter().map(String::as_str)).join(", ");
-        words += &format!(
-            ". Its service has not stopped yet on {left}, and will as soon as it can: baton status"
+    let running = await_stopped(&client, &group).await?;
+    let mut message = format!("{group} is removed");
+    if !running.is_empty() {
+        let running = Vec::from_iter(running.iter().map(String::as_str)).join(", ");
+        message += &format!(
+            ". Its service has not stopped yet on {running}, and will as soon as it can: baton status"
         );
     }
-    if !configured.is_empty() && !is_system_node(shared) {
-        words += &format!(
+    if !configured.is_empty() && !is_system_node(globals) {
+        message += &format!(
             "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl reload baton",
             configured.join(", ")
         );
     }
-    done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
+    print_done(
+        globals.output,
+        json!({"group": group, "servers": servers, "not_stopped": running}),
+        &message,
+    );
     Ok(Exit::Done)
 }
 
 /// Waits for the servers that answer, and returns those that have not stopped the service.
-pub async fn wait_for_servers(
+pub async fn await_stopped(
     client: &ApiClient,
     group: &GroupName,
 ) -> Result<BTreeSet<String>, CommandError> {
-    let until = Instant::now() + STOPPED_WITHIN;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         let mut status = match client.status().await {
             Ok(status) => status,
-            Err(failed) if Instant::now() >= until => return Err(failed),
+            Err(failed) if Instant::now() >= deadline => return Err(failed),
             // The daemon here starts again without a group that the mesh had defined.
             Err(_) => {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
-        let left = status.uncleared.remove(group.as_str()).unwrap_or_default();
-        let silent = status.silent.unwrap_or_default();
-        if left.iter().all(|server| silent.contains(server)) || Instant::now() >= until {
-            return Ok(left);
+        let running = status.uncleared.remove(group.as_str()).unwrap_or_default();
+        let unreachable = status.silent.unwrap_or_default();
+        if running.iter().all(|server| unreachable.contains(server)) || Instant::now() >= deadline {
+            return Ok(running);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

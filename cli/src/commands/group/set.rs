@@ -18,21 +18,23 @@ use baton_rollout::cluster::zones::ZonePolicy;
 use baton_spec::time_zone::TimeZone;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
-use super::change::{Approval, Change, Proposal, Source};
-use super::options::Options;
-use super::order::Applied;
+use super::change::{ApprovalOptions, ChangeProposal, ChangeSource, GroupChange};
+use super::options::DocumentOptions;
+use super::submit::AppliedChange;
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::value::{
-    Percent, named, parse_duration, parse_item, parse_percent, percentages,
+    Percent, enum_parser, parse_duration, parse_item, parse_percent, percentages,
 };
-use crate::provision::settings::{Activation, LOOK_EVERY, retry_command, view_of, warn_of_effects};
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::{show, tell_line};
+use crate::provision::settings::{
+    POLL_INTERVAL, SettingsRolloutOptions, fetch_group, retry_command, warn_of_effects,
+};
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::{eprint_line, show};
 use crate::views::groups::groups_table;
 
 /// Longest wait for the services to count again after a reload of their daemons.
-const HEARD_WITHIN: Duration = Duration::from_secs(20);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Set the rollout policy of a group, or its servers, domains, vars, ports and paths. Options that you leave out keep their values.
 ///
@@ -71,7 +73,7 @@ pub struct SetArguments {
     min_healthy: Option<Duration>,
     /// Way to the users: server by server (rolling), by shares of the users (canary), or all at once (blue-green,
     /// with --second-port).
-    #[arg(long, ignore_case = true, value_parser = named::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
+    #[arg(long, ignore_case = true, value_parser = enum_parser::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     strategy: Option<RolloutStrategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
@@ -87,7 +89,7 @@ pub struct SetArguments {
     #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
     keep: Option<Duration>,
     /// How a rollout reacts when a node or a gate fails.
-    #[arg(long, ignore_case = true, value_parser = named::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
+    #[arg(long, ignore_case = true, value_parser = enum_parser::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
     on_failure: Option<OnFailure>,
     /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
     #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Bad releases")]
@@ -99,7 +101,7 @@ pub struct SetArguments {
     #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
     absent_after: Option<Duration>,
     /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
-    #[arg(long, ignore_case = true, value_parser = named::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
+    #[arg(long, ignore_case = true, value_parser = enum_parser::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
     zones: Option<ZonePolicy>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
@@ -124,9 +126,9 @@ pub struct SetArguments {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_unproven: Option<bool>,
     #[command(flatten, next_help_heading = "Service")]
-    options: Options,
+    options: DocumentOptions,
     #[command(flatten, next_help_heading = "Consent")]
-    approval: Approval,
+    approval: ApprovalOptions,
     /// Paths of --persist to remove, separated by commas. Their files stay on each server's disk.
     #[arg(long, value_name = "PATH", value_delimiter = ',', help_heading = "Service")]
     unset_persist: Vec<String>,
@@ -134,22 +136,24 @@ pub struct SetArguments {
     #[arg(long = "unset-var", value_name = "NAME", help_heading = "Service")]
     unset_vars: Vec<String>,
     #[command(flatten, next_help_heading = "Restart after a change")]
-    activation: Activation,
+    activation: SettingsRolloutOptions,
 }
 
 impl SetArguments {
     /// Returns whether the command logs in to servers.
-    pub fn changes_sites(&self) -> bool {
-        self.options.concern_servers()
+    pub fn needs_server_access(&self) -> bool {
+        self.options.affects_servers()
     }
 }
 
-pub async fn run(shared: &Shared, arguments: SetArguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: SetArguments) -> CommandResult {
     let (mesh, named) =
-        (Mesh::of(shared)?, GroupOption { group: arguments.group.or(arguments.named) });
+        (MeshHandle::connect(globals)?, GroupOption { group: arguments.group.or(arguments.named) });
     let group = match &mesh {
-        Mesh::There(_) if named.group.is_none() => named.among(&mesh.status().await?.groups)?,
-        _ => named.resolve(&shared.client()).await?,
+        MeshHandle::Ssh(_) if named.group.is_none() => {
+            named.select(&mesh.status().await?.groups)?
+        }
+        _ => named.resolve(&globals.client()).await?,
     };
     let policy = PolicyChange {
         max_unavailable: arguments.max_unavailable,
@@ -163,83 +167,89 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> CommandResult {
             .as_deref()
             .map(percentages)
             .transpose()
-            .map_err(|why| CommandError::refused(format!("--stages: {why}")))?,
+            .map_err(|reason| CommandError::refused(format!("--stages: {reason}")))?,
         soak: arguments.soak,
         keep: arguments.keep,
-        gates: arguments.gates.map(chosen),
+        gates: arguments.gates.map(normalize_gates),
         on_failure: arguments.on_failure,
-        freeze: arguments.freeze.as_deref().map(windows).transpose()?,
+        freeze: arguments.freeze.as_deref().map(parse_windows).transpose()?,
         time_zone: arguments.time_zone,
         jobs: arguments.jobs,
         error_guard: arguments.error_guard,
-        watch_ms: arguments.watch.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+        watch_ms: arguments
+            .watch
+            .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
         absent_after_ms: arguments
             .absent_after
-            .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+            .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
         zones: arguments.zones,
         service: arguments.service,
     };
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
-    let unkept =
+    let removed_paths =
         arguments.unset_persist.iter().map(|path| normalize_persist_path(path)).collect_set();
-    let source = Source::Set(Box::new(policy.clone()), unkept.clone());
-    let change = Change::new(group, source, arguments.options, arguments.approval);
-    let report = async |change: &Change, Applied { proposal, lines, served, .. }| {
-        let group = &change.group;
-        lines.into_iter().for_each(|line| shared.tell(|| line));
-        unkept.difference(&proposal.before.persist).for_each(|path| {
-            tell_line(&format!("warning: {path} was no path of persist: baton group show {group}"))
-        });
-        warn_of_past(shared, &policy);
-        // A change of vars has the same warnings.
-        if change.options.concern_layout() && vars.is_empty() {
-            warn_of_effects(shared, group).await;
-        }
-        tell_layout(shared, change, &proposal).await?;
-        match vars.is_empty() {
-            true => {
-                tell_policy(
-                    shared,
-                    group,
-                    &policy,
-                    served.filter(|_| change.options.concern_layout()),
-                )
-                .await
+    let source = ChangeSource::Set(Box::new(policy.clone()), removed_paths.clone());
+    let change = GroupChange::new(group, source, arguments.options, arguments.approval);
+    let report =
+        async |change: &GroupChange,
+               AppliedChange { proposal, lines, serving_before: served, .. }| {
+            let group = &change.group;
+            lines.into_iter().for_each(|line| globals.print_progress(|| line));
+            removed_paths.difference(&proposal.before.persist).for_each(|path| {
+                eprint_line(&format!(
+                    "warning: {path} was no path of persist: baton group show {group}"
+                ))
+            });
+            warn_about_past_windows(globals, &policy);
+            // A change of vars has the same warnings.
+            if change.options.affects_layout() && vars.is_empty() {
+                warn_of_effects(globals, group).await;
             }
-            false => {
-                arguments
-                    .activation
-                    .change(shared, group, SettingsRequest { vars, ..Default::default() })
+            print_layout_hints(globals, change, &proposal).await?;
+            match vars.is_empty() {
+                true => {
+                    print_policy(
+                        globals,
+                        group,
+                        &policy,
+                        served.filter(|_| change.options.affects_layout()),
+                    )
                     .await
+                }
+                false => {
+                    arguments
+                        .activation
+                        .change(globals, group, SettingsRequest { vars, ..Default::default() })
+                        .await
+                }
             }
-        }
-    };
-    change.run(shared, &mesh, report).await
+        };
+    change.run(globals, &mesh, report).await
 }
 
-fn warn_of_past(shared: &Shared, change: &PolicyChange) {
+fn warn_about_past_windows(globals: &GlobalOptions, change: &PolicyChange) {
     // No zone is more than a day from UTC.
     let (zone, yesterday) =
         (TimeZone::default(), UnixTime(unix_time().as_secs().saturating_sub(24 * 60 * 60)));
     for window in change.freeze.iter().flatten().filter(|it| it.is_over(&zone, yesterday)) {
-        shared
-            .context()
+        globals
+            .client_context()
             .console
             .warn(&format!("warning: the freeze window {window} is in the past"));
     }
 }
 
-async fn tell_layout(
-    shared: &Shared,
-    Change { group, options, .. }: &Change,
-    Proposal { before, after, preview, .. }: &Proposal,
+async fn print_layout_hints(
+    globals: &GlobalOptions,
+    GroupChange { group, options, .. }: &GroupChange,
+    ChangeProposal { before, after, preview, .. }: &ChangeProposal,
 ) -> Result<(), CommandError> {
     if !options.persist.is_empty() || before.persist != after.persist {
-        let view = view_of(shared, group).await?;
+        let view = fetch_group(globals, group).await?;
         let start = if view.version.is_some() { "restart" } else { "deploy" };
         let command = retry_command(&view).unwrap_or_else(|| format!("baton {start} -g {group}"));
-        shared.tell(|| {
+        globals.print_progress(|| {
             format!("the services get new paths of persist at their next start: {command}")
         });
     }
@@ -248,42 +258,42 @@ async fn tell_layout(
         .second_port
         .filter(|_| before.second_port.is_none() && after.behind.is_empty() && is_followed)
     {
-        shared.tell(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));
+        globals.print_progress(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));
     }
     Ok(())
 }
 
 /// Shows the group, once as many servers are in service as have `served` before.
-async fn tell_policy(
-    shared: &Shared,
+async fn print_policy(
+    globals: &GlobalOptions,
     group: &GroupName,
     policy: &PolicyChange,
     served: Option<usize>,
 ) -> CommandResult {
-    let began = Instant::now();
+    let start = Instant::now();
     // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
     let is_known = |view: &GroupView| {
         view.serving.is_some() && view.serving >= served.map(|served| served.min(view.counted))
     };
     while served.is_some()
-        && began.elapsed() < HEARD_WITHIN
-        && !view_of(shared, group).await.is_ok_and(|view| is_known(&view))
+        && start.elapsed() < SERVING_TIMEOUT
+        && !fetch_group(globals, group).await.is_ok_and(|view| is_known(&view))
     {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let groups = shared.client().groups().await?;
+    let groups = globals.client().groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
-    show(shared.output, &set, |groups| groups_table(groups));
+    show(globals.output, &set, |groups| groups_table(groups));
     if let Some(time) = policy.min_healthy {
-        shared.tell(|| {
+        globals.print_progress(|| {
             format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
     if policy.strategy == Some(RolloutStrategy::Canary)
-        && view_of(shared, group).await?.settings.behind.is_none()
+        && fetch_group(globals, group).await?.settings.behind.is_none()
     {
         let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
-        shared.tell(|| {
+        globals.print_progress(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply} (nginx needs no such step)")
         });
     }
@@ -291,18 +301,19 @@ async fn tell_policy(
 }
 
 /// Returns the gates that a person has named. The word `none` stands for no gate.
-fn chosen(gates: Vec<GateName>) -> Vec<GateName> {
-    let in_small_letters = |gate: &GateName| {
+fn normalize_gates(gates: Vec<GateName>) -> Vec<GateName> {
+    let as_approval = |gate: &GateName| {
         gate.as_str().to_ascii_lowercase().parse().ok().filter(GateName::is_approval)
     };
     let gates = gates.into_iter().filter(|gate| !gate.as_str().eq_ignore_ascii_case("none"));
-    gates.map(|gate| in_small_letters(&gate).unwrap_or(gate)).collect()
+    gates.map(|gate| as_approval(&gate).unwrap_or(gate)).collect()
 }
 
 /// Parses the freeze windows that a person has named. The word `none` stands for no window.
-fn windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
+fn parse_windows(texts: &[String]) -> Result<Vec<FreezeWindow>, CommandError> {
     let parse = |text: &String| {
-        text.parse().map_err(|why| CommandError::refused(format!("--freeze \"{text}\": {why}")))
+        text.parse()
+            .map_err(|reason| CommandError::refused(format!("--freeze \"{text}\": {reason}")))
     };
     texts.iter().filter(|text| !text.trim().eq_ignore_ascii_case("none")).map(parse).collect()
 }
@@ -322,12 +333,13 @@ fn parse_absent_after(text: &str) -> Result<Duration, String> {
 mod tests {
     use super::*;
 
-    fn parsed(words: &[String]) -> SetArguments {
+    fn parsed(args: &[String]) -> SetArguments {
         let command = <SetArguments as clap::Args>::augment_args(clap::Command::new("set"));
-        let found = command.no_binary_name(true).try_get_matches_from(words).unwrap();
-        let mut it = <SetArguments as clap::FromArgMatches>::from_arg_matches(&found).unwrap();
-        it.gates = it.gates.map(chosen);
-        it
+        let matches = command.no_binary_name(true).try_get_matches_from(args).unwrap();
+        let mut arguments =
+            <SetArguments as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+        arguments.gates = arguments.gates.map(normalize_gates);
+        arguments
     }
 
     #[test]
@@ -340,7 +352,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn options_as_people_type_them_mean_the_same_as_clean_ones(
+        fn options_tolerate_case_spaces_and_percent_signs(
             stages in proptest::collection::vec(1..=100_u8, 1..5),
             (sign, comma) in ("( ?%)?", " ?, ?"),
             (strategy, none) in ("(?i-u)canary", "(?i-u)none"),
@@ -363,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_off_counts_and_is_not_in_service() {
+    fn server_that_is_off_is_counted_but_not_in_service() {
         let group = serde_json::json!({
             "name": "web", "service": "shop", "version": "v1", "counted": 2, "serving": 1, "members": 2,
             "max_unavailable": "1", "limit": 1, "obstacle": null, "permits": 0, "rollout": null,

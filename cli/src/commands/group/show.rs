@@ -7,41 +7,45 @@ use baton_base::id::GroupName;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_service::directory::persist;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::provision::settings::view_of;
+use crate::provision::settings::fetch_group;
 use crate::terminal::output::show;
 use crate::views::groups::{certificate_lines, effects_lines, groups_table, settings_lines};
 
 #[derive(serde::Serialize)]
-struct Shown {
+struct GroupDetails {
     #[serde(flatten)]
     view: GroupView,
     effects: SettingsEffects,
     document: GroupDocument,
 }
 
-pub async fn run(shared: &Shared, group: Option<GroupName>) -> CommandResult {
-    let client = shared.client();
+pub async fn run(globals: &GlobalOptions, group: Option<GroupName>) -> CommandResult {
+    let client = globals.client();
     let group = GroupOption { group }.resolve(&client).await?;
     let (view, effects) =
-        (view_of(shared, &group).await?, client.effects(&group).await.unwrap_or_default());
+        (fetch_group(globals, &group).await?, client.effects(&group).await.unwrap_or_default());
     let document = client.document(&group).await?.document;
-    show(shared.output, &Shown { view, effects, document }, |Shown { view, effects, document }| {
-        let paths = persist::backup_paths(&shared.data_dir, &group);
-        let data = paths
-            .iter()
-            .map(|path| format!("\nusers' data on this server, for backups: {}", path.display()));
-        let state = groups_table(std::slice::from_ref(view))
-            + &settings_lines(&view.settings)
-            + &certificate_lines(&view.front.certificates)
-            + &effects_lines(effects)
-            + &String::from_iter(data);
-        format!(
-            "{}\n{}",
-            document.to_toml(),
-            String::from_iter(state.lines().map(|line| format!("# {line}\n")))
-        )
-    });
+    show(
+        globals.output,
+        &GroupDetails { view, effects, document },
+        |GroupDetails { view, effects, document }| {
+            let paths = persist::backup_paths(&globals.data_dir, &group);
+            let data = paths.iter().map(|path| {
+                format!("\nusers' data on this server, for backups: {}", path.display())
+            });
+            let state = groups_table(std::slice::from_ref(view))
+                + &settings_lines(&view.settings)
+                + &certificate_lines(&view.front.certificates)
+                + &effects_lines(effects)
+                + &String::from_iter(data);
+            format!(
+                "{}\n{}",
+                document.to_toml(),
+                String::from_iter(state.lines().map(|line| format!("# {line}\n")))
+            )
+        },
+    );
     Ok(Exit::Done)
 }

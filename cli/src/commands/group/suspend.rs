@@ -11,17 +11,17 @@ use baton_base::id::GroupName;
 use baton_rollout::cluster::suspension::SuspensionKind;
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupArgument;
-use crate::options::shared::Shared;
-use crate::provision::settings::{LOOK_EVERY, view_of};
-use crate::terminal::output::{done, tell_line};
+use crate::provision::settings::{POLL_INTERVAL, fetch_group};
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Longest wait for workers, jobs and connections, and the shorter one for a server that does not answer.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(600);
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(600);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time after which the command says what it waits for.
-const NAMED_AFTER: Duration = Duration::from_secs(5);
+const PROGRESS_DELAY: Duration = Duration::from_secs(5);
 
 /// Characters of a reason.
 const REASON_CHARS_MAX: usize = 200;
@@ -47,29 +47,29 @@ fn parse_reason(text: &str) -> Result<String, String> {
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     kind: SuspensionKind,
     Arguments { group, reason, end }: Arguments,
 ) -> CommandResult {
-    let (group, name) = (group.option().resolve(&shared.client()).await?, kind.name());
-    let earlier = view_of(shared, &group).await?.suspensions.remove(&kind);
+    let (group, name) = (group.into_option().resolve(&globals.client()).await?, kind.name());
+    let earlier = fetch_group(globals, &group).await?.suspensions.remove(&kind);
     let changed = earlier.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
     // Also without a change, because this server's log may be old.
-    shared
+    globals
         .client()
         .suspend(&group, &SuspensionRequest { kind, reason, person: user_name() })
         .await?;
     if let Some(earlier) = earlier.filter(|earlier| earlier.person != user_name()) {
-        tell_line(&format!(
+        eprint_line(&format!(
             "warning: this was the {name} of {}: {}",
             earlier.person, earlier.reason
         ));
     }
     if kind == SuspensionKind::Maintenance {
-        await_servers(shared, &group, end).await?;
+        await_servers(globals, &group, end).await?;
     }
     let ending = format!("To end it: baton group {name} {group} --end");
-    let words = match (kind, end) {
+    let message = match (kind, end) {
         (_, true) if !changed => format!("{group} had no {name} to end"),
         (SuspensionKind::Maintenance, true) => format!(
             "the maintenance of {group} has ended: users get the site, and workers and jobs start again"
@@ -82,15 +82,19 @@ pub async fn run(
             format!("{group} is frozen, and takes no new release. {ending}")
         }
     };
-    done(shared.output, json!({"group": group, name: !end, "changed": changed}), &words);
+    print_done(globals.output, json!({"group": group, name: !end, "changed": changed}), &message);
     Ok(Exit::Done)
 }
 
 /// Waits until each server and each balancer has followed.
-async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result<(), CommandError> {
-    let (began, mut told) = (Instant::now(), BTreeSet::new());
+async fn await_servers(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    ends: bool,
+) -> Result<(), CommandError> {
+    let (start, mut reported) = (Instant::now(), BTreeSet::new());
     loop {
-        let view = view_of(shared, group).await.ok().filter(|view| view.serving.is_some());
+        let view = fetch_group(globals, group).await.ok().filter(|view| view.serving.is_some());
         if view.as_ref().is_some_and(|view| view.maintenance().is_some() == ends) {
             return Err(CommandError {
                 exit: Exit::Conflict,
@@ -103,33 +107,37 @@ async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result
             || [(MaintenanceLag::Silent, vec!["the leader".to_owned()])].into(),
             |view| view.lags,
         );
-        let words =
+        let descriptions =
             Vec::from_iter(lags.iter().map(|(lag, servers)| lag.describe(group.as_str(), servers)));
-        let is_in_vain = |lag: &MaintenanceLag| {
+        let should_give_up = |lag: &MaintenanceLag| {
             lag.is_permanent()
-                || began.elapsed()
-                    > if *lag == MaintenanceLag::Silent { ANSWERS_WITHIN } else { FOLLOWED_WITHIN }
+                || start.elapsed()
+                    > if *lag == MaintenanceLag::Silent {
+                        UNREACHABLE_TIMEOUT
+                    } else {
+                        TRANSITION_TIMEOUT
+                    }
         };
         if lags.is_empty() {
             return Ok(());
         }
-        if lags.keys().all(is_in_vain) {
+        if lags.keys().all(should_give_up) {
             let state = if ends { "is no longer" } else { "is" };
             return Err(CommandError {
                 exit: Exit::Paused,
                 message: format!(
                     "{group} {state} in maintenance, but:\n{}\nTo check again, repeat this command",
-                    words.join("\n")
+                    descriptions.join("\n")
                 ),
             });
         }
         for (_, line) in lags
             .keys()
-            .zip(&words)
-            .filter(|(lag, _)| began.elapsed() > NAMED_AFTER && told.insert(**lag))
+            .zip(&descriptions)
+            .filter(|(lag, _)| start.elapsed() > PROGRESS_DELAY && reported.insert(**lag))
         {
-            tell_line(line);
+            eprint_line(line);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

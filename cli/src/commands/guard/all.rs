@@ -11,70 +11,70 @@ use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::Arguments;
-use super::progress::{Progress, Turn};
-use crate::laptop::relay::Relay;
-use crate::maintenance::turns::Turns;
-use crate::maintenance::{PARTLY_BACK, SUCCEEDED};
+use super::progress::{GuardProgress, ServerProgress};
+use crate::laptop::relay::RelayedCommand;
+use crate::maintenance::queue::MaintenanceQueue;
+use crate::maintenance::{COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::ssh::mesh::Mesh;
-use crate::ssh::{Input, Remote};
-use crate::terminal::output::{done, is_affirmed, printable, tell_line};
+use crate::ssh::steps::MeshHandle;
+use crate::ssh::{Input, SshSession};
+use crate::terminal::output::{confirm_explicitly, eprint_line, print_done, printable};
 
 /// Time for a server to boot, and for its services to get ready.
-const BACK_WITHIN: Duration = Duration::from_secs(900);
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Pause between two looks at a server that reboots.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
+const READ_BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
 /// Work on one server.
-struct Visit {
+struct GuardRun {
     name: String,
-    server: Remote,
+    server: SshSession,
     /// Command line of `baton guard` there.
-    line: String,
-    progress: Arc<Mutex<Progress>>,
+    command_line: String,
+    progress: Arc<Mutex<GuardProgress>>,
 }
 
-pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
-    let laptop = shared.laptop.as_ref().ok_or_else(|| CommandError::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
-    let mesh = Mesh::of(shared)?;
+pub async fn run(globals: &GlobalOptions, arguments: &Arguments) -> CommandResult {
+    let laptop = globals.laptop.as_ref().ok_or_else(|| CommandError::refused("--all works from a laptop, which has a login on each server: baton connect USER@SERVER"))?;
+    let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
-    let group = GroupOption { group: arguments.group.clone() }.among(&status.groups)?;
-    let mut turns = Turns::of(&mesh, &status, &group).await?;
-    let progress = Progress::of(&format!(
+    let group = GroupOption { group: arguments.group.clone() }.select(&status.groups)?;
+    let mut turns = MaintenanceQueue::for_group(&mesh, &status, &group).await?;
+    let progress = GuardProgress::load(&format!(
         "{:?}{}",
         (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command),
         if arguments.upgrade { "--upgrade" } else { "" }
     ))?;
-    turns.left.retain(|server| progress.servers.get(server) != Some(&Turn::Done));
+    turns.remaining.retain(|server| progress.servers.get(server) != Some(&ServerProgress::Done));
     let total = turns.total;
-    if turns.left.len() < total {
-        tell_line(&format!(
+    if turns.remaining.len() < total {
+        eprint_line(&format!(
             "the same command has done {} of {total} already, and goes on",
-            total - turns.left.len()
+            total - turns.remaining.len()
         ));
     }
-    let (progress, mut visits) = (Arc::new(Mutex::new(progress)), BTreeMap::new());
-    for name in &turns.left {
+    let (progress, mut runs) = (Arc::new(Mutex::new(progress)), BTreeMap::new());
+    for name in &turns.remaining {
         if let Some(outage) = status.outage_without(name).filter(|_| arguments.reboot) {
-            tell_line(&format!("warning: {outage}"));
+            eprint_line(&format!("warning: {outage}"));
             if std::io::IsTerminal::is_terminal(&std::io::stdin())
-                && !is_affirmed(&format!("Reboot {name} nevertheless?"))
+                && !confirm_explicitly(&format!("Reboot {name} nevertheless?"))
             {
                 return Err(CommandError::refused("no server was rebooted"));
             }
         }
-        let server = Remote::open(laptop.login_of(name))?;
-        server.unlock()?;
+        let server = SshSession::open(laptop.login_for(name))?;
+        server.sudo_password()?;
         let has_failed = status
             .maintenance
             .iter()
             .any(|open| open.node == *name && open.state == MaintenanceState::Failed);
         if has_failed {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "{name} is out of service after failed work. Only the same command goes on there; before another one: baton return {name}"
             ));
         }
@@ -85,70 +85,85 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> CommandResult {
             ("--upgrade", arguments.upgrade),
             ("--", !arguments.command.is_empty()),
         ];
-        let words = [
+        let args = [
             "guard".to_owned(),
             "--output=json".to_owned(),
             format!("--group={group}"),
             format!("--timeout={}s", arguments.timeout.as_secs()),
         ];
-        let words = words
+        let args = args
             .map(OsString::from)
             .into_iter()
             .chain(switches.iter().filter(|(_, is_given)| *is_given).map(|(word, _)| word.into()));
-        let line = format!("exec {}", Relay::new(words.chain(arguments.command.clone())).line());
-        visits.insert(
+        let line = format!(
+            "exec {}",
+            RelayedCommand::new(args.chain(arguments.command.clone())).shell_command()
+        );
+        runs.insert(
             name.clone(),
-            Visit { name: name.clone(), server, line, progress: Arc::clone(&progress) },
+            GuardRun {
+                name: name.clone(),
+                server,
+                command_line: line,
+                progress: Arc::clone(&progress),
+            },
         );
     }
-    let (reboots, count) = (arguments.reboot, visits.len());
-    shared.tell(|| {
+    let (reboots, count) = (arguments.reboot, runs.len());
+    globals.print_progress(|| {
         format!("{count} of {group} take their turns. For what each one waits: baton status")
     });
     turns
-        .take(shared, |name| {
-            let visit = visits
+        .run(globals, |name| {
+            let guard_run = runs
                 .remove(name)
                 .ok_or_else(|| CommandError::error(format!("{name} has had its turn")));
             async move {
-                let mut visit = visit?;
-                let words =
-                    if reboots { visit.reboot().await? } else { visit.run_command().await? };
-                visit.progress.lock().await.note(&visit.name, Turn::Done)?;
-                Ok(words.to_owned())
+                let mut guard_run = guard_run?;
+                let message = if reboots {
+                    guard_run.reboot().await?
+                } else {
+                    guard_run.run_command().await?
+                };
+                guard_run.progress.lock().await.record(&guard_run.name, ServerProgress::Done)?;
+                Ok(message.to_owned())
             }
         })
         .await?;
-    progress.lock().await.end()?;
-    done(
-        shared.output,
+    progress.lock().await.delete()?;
+    print_done(
+        globals.output,
         json!({"group": group, "servers": total}),
         &format!("done: {total} of {total} servers of {group}"),
     );
     Ok(Exit::Done)
 }
 
-impl Visit {
+impl GuardRun {
     /// Runs the line, and returns whether it has succeeded, with its output apart from the news about the permit.
     fn guard(&self) -> Result<(bool, String), CommandError> {
-        let (ended, back) = (
-            self.server.run(&self.line, Input::Nothing)?,
+        let (result, back) = (
+            self.server.run(&self.command_line, Input::Empty)?,
             format!("{} is back in service", self.name),
         );
-        let errors = ended.stderr.lines().filter(|line| {
+        let errors = result.stderr.lines().filter(|line| {
             serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err() && *line != back
         });
-        let lines = ended.stdout.lines().chain(errors).map(|line| format!("{}: {line}", self.name));
-        Ok((ended.succeeded, Vec::from_iter(lines).join("\n")))
+        let lines =
+            result.stdout.lines().chain(errors).map(|line| format!("{}: {line}", self.name));
+        Ok((result.succeeded, Vec::from_iter(lines).join("\n")))
     }
 
     async fn run_command(&self) -> Result<&'static str, CommandError> {
         match self.guard()? {
-            (true, said) => printable(&said).lines().for_each(tell_line),
+            (true, output) => printable(&output).lines().for_each(eprint_line),
             (false, message) => {
                 // The command has succeeded if only the services are late, and must not run again.
-                if [SUCCEEDED, PARTLY_BACK].iter().any(|words| message.contains(words)) {
-                    self.progress.lock().await.note(&self.name, Turn::Done)?;
+                if [COMMAND_SUCCEEDED_MESSAGE, PARTLY_BACK_MESSAGE]
+                    .iter()
+                    .any(|marker| message.contains(marker))
+                {
+                    self.progress.lock().await.record(&self.name, ServerProgress::Done)?;
                 }
                 return Err(CommandError { exit: Exit::Paused, message });
             }
@@ -157,15 +172,15 @@ impl Visit {
     }
 
     async fn reboot(&mut self) -> Result<&'static str, CommandError> {
-        let present = self.server.run(BOOT_ID, Input::Nothing)?.stdout;
+        let current = self.server.run(READ_BOOT_ID, Input::Empty)?.stdout;
         let before = match self.progress.lock().await.servers.get(&self.name) {
-            Some(Turn::Begun(boot)) => boot.clone(),
-            _ => present.clone(),
+            Some(ServerProgress::Begun(boot)) => boot.clone(),
+            _ => current.clone(),
         };
-        self.progress.lock().await.note(&self.name, Turn::Begun(before.clone()))?;
+        self.progress.lock().await.record(&self.name, ServerProgress::Begun(before.clone()))?;
         // The reboot may end the connection before the command has answered.
-        let ordered = if before == present { self.guard() } else { Ok((true, String::new())) };
-        if let Ok((false, message)) = &ordered
+        let requested = if before == current { self.guard() } else { Ok((true, String::new())) };
+        if let Ok((false, message)) = &requested
             && message.contains(": baton: ")
         {
             return Err(CommandError { exit: Exit::Paused, message: message.clone() });
@@ -173,42 +188,42 @@ impl Visit {
         if self.await_return().await? != before {
             return Ok("has rebooted, and is back in service");
         }
-        match ordered? {
-            (true, said) if said.ends_with(super::NOT_REQUIRED) => Ok("needs no reboot"),
-            (_, said) => {
-                Err(CommandError::error(format!("{said}\n{} has not rebooted", self.name)))
+        match requested? {
+            (true, output) if output.ends_with(super::NO_REBOOT_MESSAGE) => Ok("needs no reboot"),
+            (_, output) => {
+                Err(CommandError::error(format!("{output}\n{} has not rebooted", self.name)))
             }
         }
     }
 
     /// Waits until the leader knows of no maintenance of the server. Returns the id of its boot.
     async fn await_return(&mut self) -> Result<String, CommandError> {
-        let began = Instant::now();
+        let start = Instant::now();
         loop {
-            let obstacle = match self.server.ask::<MeshStatus>("status", Input::Nothing) {
+            let blocker = match self.server.run_json::<MeshStatus>("status", Input::Empty) {
                 Ok(status) => match status.maintenance.iter().find(|open| open.node == self.name) {
                     Some(open) => open.to_string(),
                     None if status.silent.is_some() => {
-                        return Ok(self.server.run(BOOT_ID, Input::Nothing)?.stdout);
+                        return Ok(self.server.run(READ_BOOT_ID, Input::Empty)?.stdout);
                     }
                     None => "the leader does not answer".to_owned(),
                 },
                 Err(failed) => {
-                    if self.server.run("true", Input::Nothing).is_err()
-                        && let Ok(server) = Remote::open(self.server.login.clone())
+                    if self.server.run("true", Input::Empty).is_err()
+                        && let Ok(server) = SshSession::open(self.server.login.clone())
                     {
                         self.server = server;
                     }
                     failed.message
                 }
             };
-            if began.elapsed() > BACK_WITHIN {
+            if start.elapsed() > REBOOT_TIMEOUT {
                 return Err(CommandError {
                     exit: Exit::Paused,
-                    message: format!("{} is not back after its reboot: {obstacle}", self.name),
+                    message: format!("{} is not back after its reboot: {blocker}", self.name),
                 });
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

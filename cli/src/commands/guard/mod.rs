@@ -20,15 +20,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::task::block_in_place;
 
-use crate::maintenance::Work;
-use crate::maintenance::permit::{finish, report_surely, resume_or_take_permit, take_permit};
-use crate::options::shared::Shared;
+use crate::maintenance::MaintenanceWork;
+use crate::maintenance::permit::{finish, report_with_retry, resume_or_take_permit, take_permit};
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{print_line, tell_line};
+use crate::terminal::output::{eprint_line, print_line};
 use crate::terminal::signals::Signals;
 
 /// Only words of `--if-required` on a server that stays as it is.
-const NOT_REQUIRED: &str = "no update needs a reboot";
+const NO_REBOOT_MESSAGE: &str = "no update needs a reboot";
 
 /// Maximum bytes of the command in every status.
 const WORK_BYTES_MAX: usize = 200;
@@ -81,15 +81,15 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn work(&self) -> Work {
+    fn work(&self) -> MaintenanceWork {
         if self.reboot {
-            return Work::Reboot;
+            return MaintenanceWork::Reboot;
         }
         if self.upgrade {
-            return Work::Described("update of packages".to_owned());
+            return MaintenanceWork::Described("update of packages".to_owned());
         }
-        let words: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
-        Work::Described(text::shorten(&words.join(" "), WORK_BYTES_MAX))
+        let args: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
+        MaintenanceWork::Described(text::shorten(&args.join(" "), WORK_BYTES_MAX))
     }
 }
 
@@ -97,63 +97,68 @@ impl Arguments {
 ///
 /// # Errors
 /// Nothing was done, or the server is not back.
-pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, CommandError> {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> Result<ExitCode, CommandError> {
     if arguments.all {
-        return all::run(shared, &arguments).await.map(Into::into);
+        return all::run(globals, &arguments).await.map(Into::into);
     }
     if arguments.if_required && !reboot::is_required().await? {
-        tell_line(NOT_REQUIRED);
+        eprint_line(NO_REBOOT_MESSAGE);
         return Ok(Exit::Done.into());
     }
-    let server = this_server(shared, arguments.group.as_ref()).await?;
+    let server = local_server_name(globals, arguments.group.as_ref()).await?;
     if arguments.reboot {
-        reboot::confirm(shared, &server).await?;
+        reboot::confirm(globals, &server).await?;
     }
     if arguments.upgrade {
         let warning = block_in_place(apt::download_upgrades).map_err(CommandError::refused)?;
-        warning.iter().for_each(|warning| tell_line(&format!("warning: {warning}")));
+        warning.iter().for_each(|warning| eprint_line(&format!("warning: {warning}")));
     }
     // Only now, so that Ctrl-C ends the question.
     let mut signals = Signals::catch()?;
-    changes::hidden_change_warnings(&shared.data_dir, arguments.group.as_ref())
+    changes::hidden_change_warnings(&globals.data_dir, arguments.group.as_ref())
         .iter()
-        .for_each(|warning| tell_line(warning));
+        .for_each(|warning| eprint_line(warning));
     let (work, timeout) = (arguments.work(), arguments.timeout);
     let id = match arguments.resume || arguments.reboot {
-        true => resume_or_take_permit(shared, &mut signals, &server, work, timeout).await?,
-        false => take_permit(shared, &mut signals, &server, work, timeout).await?,
+        true => resume_or_take_permit(globals, &mut signals, &server, work, timeout).await?,
+        false => take_permit(globals, &mut signals, &server, work, timeout).await?,
     };
     if arguments.reboot {
-        return reboot::run(shared, id, &server).await;
+        return reboot::run(globals, id, &server).await;
     }
     if arguments.upgrade {
         return match block_in_place(apt::upgrade) {
             Ok(summary) => {
                 print_line(&summary);
-                finish(shared, &mut signals, id, &server).await
+                finish(globals, &mut signals, id, &server).await
             }
-            Err(why) => {
+            Err(cause) => {
                 let reason = "apt has failed".to_owned();
-                report_surely(shared, id, WorkState::Failed { reason }, &server).await?;
+                report_with_retry(globals, id, WorkState::Failed { reason }, &server).await?;
                 Err(CommandError::error(format!(
-                    "{why}\n{server} stays out of service until: baton return {server}"
+                    "{cause}\n{server} stays out of service until: baton return {server}"
                 )))
             }
         };
     }
     match execute(&arguments.command, &mut signals).await {
-        Ok(status) if status.success() => finish(shared, &mut signals, id, &server).await,
+        Ok(status) if status.success() => finish(globals, &mut signals, id, &server).await,
         Ok(status) => {
-            report_surely(shared, id, WorkState::Failed { reason: reason(status) }, &server)
-                .await?;
-            tell_line(&format!(
+            report_with_retry(
+                globals,
+                id,
+                WorkState::Failed { reason: describe_status(status) },
+                &server,
+            )
+            .await?;
+            eprint_line(&format!(
                 "baton: the command failed ({}); {server} stays out of service until: baton return {server}",
-                reason(status)
+                describe_status(status)
             ));
             Ok(shell_exit_code(status))
         }
         Err(error) => {
-            report_surely(shared, id, WorkState::Returned, &server).await?;
+            report_with_retry(globals, id, WorkState::Returned, &server).await?;
             let program = arguments.command.first().map(|it| it.to_string_lossy());
             let program = program.unwrap_or_default();
             Err(CommandError::refused(format!("cannot run {program}: {error}; {server} returns")))
@@ -162,10 +167,13 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Comm
 }
 
 /// Returns the name of this server. Refuses a server that is not in the group.
-async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<String, CommandError> {
-    let status = shared.client().status().await?;
+async fn local_server_name(
+    globals: &GlobalOptions,
+    group: Option<&GroupName>,
+) -> Result<String, CommandError> {
+    let status = globals.client().status().await?;
     let name = status.node.ok_or_else(|| CommandError::refused("this server is in no mesh yet"))?;
-    let nodes = shared.client().nodes().await?;
+    let nodes = globals.client().nodes().await?;
     let node = nodes.into_iter().find(|node| node.name == name);
     let (role, groups) =
         node.map_or((MemberRole::Member, Vec::new()), |node| (node.role, node.groups));
@@ -176,7 +184,7 @@ async fn this_server(shared: &Shared, group: Option<&GroupName>) -> Result<Strin
             )));
         }
         None if groups.is_empty() && role == MemberRole::Member => {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: baton knows no service on {name}, and drains nothing: baton adopt UNIT -g GROUP"
             ));
         }
@@ -195,20 +203,20 @@ async fn execute(command: &[OsString], signals: &mut Signals) -> std::io::Result
     loop {
         tokio::select! {
             status = child.wait() => return status,
-            signal = signals.next() => pass_on(signal, &child),
+            signal = signals.next() => forward_signal(signal, &child),
         }
     }
 }
 
 /// Sends a signal to the command. The terminal has already sent it Ctrl-C.
-fn pass_on(signal: Signal, child: &Child) {
+fn forward_signal(signal: Signal, child: &Child) {
     let id = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(id) = id.filter(|_| signal != Signal::INT) {
         let _ = kill_process(id, signal); // the command may have ended by now
     }
 }
 
-fn reason(status: ExitStatus) -> String {
+fn describe_status(status: ExitStatus) -> String {
     match status.signal() {
         Some(signal) => format!("ended by signal {signal}"),
         None => format!("exit code {}", status.code().unwrap_or_default()),

@@ -11,25 +11,25 @@ use serde::{Deserialize, Serialize};
 use crate::laptop::projects;
 
 /// Age from which the same command is a new wish, and no repeat.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const RECORD_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// State of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Turn {
+pub enum ServerProgress {
     /// The work was ordered during the boot with this id.
     Begun(String),
     Done,
 }
 
 /// Record of one command.
-pub struct Progress {
+pub struct GuardProgress {
     file: PathBuf,
-    pub servers: BTreeMap<String, Turn>,
+    pub servers: BTreeMap<String, ServerProgress>,
 }
 
-impl Progress {
+impl GuardProgress {
     /// Opens the record of the command that this text stands for. Only its hash is stored, because a command may have a secret.
-    pub fn of(identity: &str) -> Result<Self, CommandError> {
+    pub fn load(identity: &str) -> Result<Self, CommandError> {
         let file = projects::path().ok_or_else(|| {
             CommandError::refused("baton needs HOME to note which servers are done")
         })?;
@@ -42,7 +42,7 @@ impl Progress {
             .and_then(|found| found.modified())
             .map(|at| at.elapsed().unwrap_or_default());
         let mut progress = Self { file, servers: BTreeMap::new() };
-        if age.is_ok_and(|age| age < KEPT_FOR) {
+        if age.is_ok_and(|age| age < RECORD_TTL) {
             let text = std::fs::read(&progress.file).map_err(|error| progress.failure(&error))?;
             progress.servers =
                 serde_json::from_slice(&text).map_err(|error| progress.failure(&error))?;
@@ -50,8 +50,8 @@ impl Progress {
         Ok(progress)
     }
 
-    pub fn note(&mut self, server: &str, turn: Turn) -> Result<(), CommandError> {
-        self.servers.insert(server.to_owned(), turn);
+    pub fn record(&mut self, server: &str, state: ServerProgress) -> Result<(), CommandError> {
+        self.servers.insert(server.to_owned(), state);
         let text = serde_json::json!(self.servers).to_string();
         FileAccess::Private
             .ensure_directory(self.file.with_file_name(""))
@@ -59,7 +59,7 @@ impl Progress {
             .map_err(|error| self.failure(&error))
     }
 
-    pub fn end(&self) -> Result<(), CommandError> {
+    pub fn delete(&self) -> Result<(), CommandError> {
         if self.file.exists() {
             std::fs::remove_file(&self.file).map_err(|error| self.failure(&error))
         } else {

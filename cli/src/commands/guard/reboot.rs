@@ -8,43 +8,47 @@ use baton_base::id::MaintenanceId;
 use baton_rollout::cluster::maintenance::WorkState;
 use tokio::process::Command;
 
-use crate::maintenance::permit::report_surely;
-use crate::options::shared::Shared;
-use crate::terminal::output::{is_insisted_on, tell_line};
+use crate::maintenance::permit::report_with_retry;
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{confirm_despite_warning, eprint_line};
 
 /// Files that updates create if they need a reboot: on Debian and Ubuntu, and on SUSE. Each comes with the package manager that writes it.
-const MARKS: [(&str, &str); 2] =
+const REBOOT_MARKERS: [(&str, &str); 2] =
     [("/run/reboot-required", "/var/lib/dpkg/status"), ("/run/reboot-needed", "/usr/bin/zypper")];
 
 /// Returns whether an update needs a reboot.
 pub async fn is_required() -> Result<bool, CommandError> {
-    if MARKS.iter().any(|(mark, _)| Path::new(mark).exists()) {
+    if REBOOT_MARKERS.iter().any(|(mark, _)| Path::new(mark).exists()) {
         return Ok(true);
     }
-    let asked =
+    let result =
         Command::new("dnf").args(["needs-restarting", "-r"]).env("LC_ALL", "C").output().await;
-    let why = match asked {
-        Ok(answer) if answer.status.success() => return Ok(false),
+    let reason = match result {
+        Ok(output) if output.status.success() => return Ok(false),
         // dnf ends with the same code after an error.
-        Ok(answer) if String::from_utf8_lossy(&answer.stdout).contains("Reboot is required") => {
+        Ok(output) if String::from_utf8_lossy(&output.stdout).contains("Reboot is required") => {
             return Ok(true);
         }
-        _ if MARKS.iter().any(|(_, manager)| Path::new(manager).exists()) => return Ok(false),
-        Ok(answer) => format!(
+        _ if REBOOT_MARKERS.iter().any(|(_, manager)| Path::new(manager).exists()) => {
+            return Ok(false);
+        }
+        Ok(output) => format!(
             "dnf needs-restarting has failed: {}",
-            String::from_utf8_lossy(&answer.stderr).trim()
+            String::from_utf8_lossy(&output.stderr).trim()
         ),
         Err(_) => "this system has neither apt, dnf nor zypper".to_owned(),
     };
-    Err(CommandError::error(format!("baton cannot tell whether an update needs a reboot: {why}")))
+    Err(CommandError::error(format!(
+        "baton cannot tell whether an update needs a reboot: {reason}"
+    )))
 }
 
 /// Warns if the reboot takes a site down, which no permit can prevent, and asks a person at a terminal.
-pub async fn confirm(shared: &Shared, server: &str) -> Result<(), CommandError> {
-    let status = shared.client().status().await?;
+pub async fn confirm(globals: &GlobalOptions, server: &str) -> Result<(), CommandError> {
+    let status = globals.client().status().await?;
     let Some(outage) = status.outage_without(server) else { return Ok(()) };
-    tell_line(&format!("warning: {outage}"));
-    match is_insisted_on(&format!("Reboot {server} nevertheless?")) {
+    eprint_line(&format!("warning: {outage}"));
+    match confirm_despite_warning(&format!("Reboot {server} nevertheless?")) {
         true => Ok(()),
         false => Err(CommandError::refused(format!("{server} is not rebooted"))),
     }
@@ -52,19 +56,19 @@ pub async fn confirm(shared: &Shared, server: &str) -> Result<(), CommandError> 
 
 /// Orders the reboot. The daemon returns the server after its next boot.
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     id: MaintenanceId,
     server: &str,
 ) -> Result<ExitCode, CommandError> {
-    let ordered = Command::new("systemctl").arg("reboot").output().await;
-    let error = match ordered {
-        Ok(answer) if answer.status.success() => {
-            tell_line(&format!("{server} reboots; it returns when all its services are ready"));
+    let result = Command::new("systemctl").arg("reboot").output().await;
+    let error = match result {
+        Ok(output) if output.status.success() => {
+            eprint_line(&format!("{server} reboots; it returns when all its services are ready"));
             return Ok(Exit::Done.into());
         }
-        Ok(answer) => String::from_utf8_lossy(&answer.stderr).trim().to_owned(),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
-    report_surely(shared, id, WorkState::Returned, server).await?;
+    report_with_retry(globals, id, WorkState::Returned, server).await?;
     Err(CommandError::error(format!("{server} cannot be rebooted: {error}; it returns to service")))
 }

@@ -13,14 +13,14 @@ use baton_service::adopted::changes::local_config;
 use baton_service::logs::read_only_hint;
 use baton_service::output::{self, DEFAULT_LINES, LINES_MAX};
 use baton_source::definition;
-use reader::{Form, Reader};
+use reader::{LineFormat, LogReader};
 
 use crate::laptop::Laptop;
-use crate::laptop::relay::{self, Relay};
+use crate::laptop::relay::{self, RelayedCommand};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::ssh::{Input, Remote, destination, quoted};
-use crate::terminal::output::{Format, show, tell_line};
+use crate::ssh::{Input, SshSession, parse_destination, shell_quote};
+use crate::terminal::output::{OutputFormat, eprint_line, show};
 
 /// Show or follow the lines that a service writes.
 ///
@@ -47,7 +47,7 @@ pub struct Arguments {
     #[arg(long, value_name = "PATTERN")]
     grep: Option<String>,
     /// Show only this server. A name that the mesh does not have, or one with a user, is reached over ssh with your own keys.
-    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = destination)]
+    #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = parse_destination)]
     on: Option<String>,
     /// Show only the server on which the command runs.
     #[arg(long, hide = true, conflicts_with = "on")]
@@ -77,7 +77,7 @@ impl Arguments {
     }
 
     /// Returns the script that shows a server's own lines. For plain ones, every released baton knows its options.
-    fn script(&self, format: Format) -> String {
+    fn script(&self, format: OutputFormat) -> String {
         let options = [
             self.group.group.as_ref().map(|it| format!("--group={it}")),
             self.lines.map(|it| format!("--lines={it}")),
@@ -86,29 +86,34 @@ impl Arguments {
             self.grep.as_ref().map(|it| format!("--grep={it}")),
             (!self.is_plain()).then(|| "--here".to_owned()),
         ];
-        let words = ["logs", format.option()]
+        let args = ["logs", format.as_flag()]
             .map(str::to_owned)
             .into_iter()
             .chain(options.into_iter().flatten());
         match self.is_plain() {
-            true => format!("exec baton {}", Vec::from_iter(words.map(|it| quoted(&it))).join(" ")),
-            false => format!("exec {}", Relay::new(words).line()),
+            true => {
+                format!("exec baton {}", Vec::from_iter(args.map(|it| shell_quote(&it))).join(" "))
+            }
+            false => format!("exec {}", RelayedCommand::new(args).shell_command()),
         }
     }
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     output::validate(&arguments.query()).map_err(CommandError::refused)?;
-    if let Some(laptop) = &shared.laptop {
-        return from_laptop(shared, laptop, &arguments).await;
+    if let Some(laptop) = &globals.laptop {
+        return run_from_laptop(globals, laptop, &arguments).await;
     }
-    let client = shared.client();
+    let client = globals.client();
     let server = match &arguments.on {
-        Some(host) if !relay::is_relayed() && !answers_in_mesh(shared, host, &arguments).await => {
-            let server = Remote::connect(host.as_str())?;
+        Some(host)
+            if !relay::is_relayed()
+                && !is_readable_through_mesh(globals, host, &arguments).await =>
+        {
+            let server = SshSession::connect_unattended(host.as_str())?;
             return relay::wait(
                 &server,
-                server.start(&arguments.script(shared.output), Input::Nothing)?,
+                server.start(&arguments.script(globals.output), Input::Empty)?,
             )
             .await
             .map(Exit::from_status);
@@ -117,74 +122,89 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         named => named.clone(),
     };
     let group = arguments.group.clone().resolve(&client).await?;
-    if arguments.is_plain() && server.is_none() && !relay::is_relayed() && shared.outside.is_none()
+    if arguments.is_plain() && server.is_none() && !relay::is_relayed() && globals.outside.is_none()
     {
         let lines = client.logs(&group, &LogTailQuery { lines: arguments.query().lines }).await?;
-        return Ok(show_plain(shared, &group, &lines, "this server"));
+        return Ok(show_plain(globals, &group, &lines, "this server"));
     }
-    let mut reader = Reader::new(client, group.clone(), server.clone(), arguments.query());
+    let mut reader = LogReader::new(client, group.clone(), server.clone(), arguments.query());
     let lines = reader.last_lines().await?;
     if arguments.is_plain() {
-        let form = if server.is_some() { Form::Bare } else { Form::Named };
-        let lines = Vec::from_iter(lines.iter().flat_map(|it| reader.texts(it, form)));
-        return Ok(show_plain(shared, &group, &lines, server.as_deref().unwrap_or("its servers")));
+        let form = if server.is_some() { LineFormat::Bare } else { LineFormat::Prefixed };
+        let lines = Vec::from_iter(lines.iter().flat_map(|it| reader.format_entry(it, form)));
+        return Ok(show_plain(globals, &group, &lines, server.as_deref().unwrap_or("its servers")));
     }
     if lines.is_empty() && !arguments.follow {
-        tell_line(&format!("the service of {group} has written no such line"));
+        eprint_line(&format!("the service of {group} has written no such line"));
     }
-    if reader.print(shared.output, &lines) && arguments.follow {
-        reader.follow(shared.output).await;
+    if reader.print(globals.output, &lines) && arguments.follow {
+        reader.follow(globals.output).await;
     }
     Ok(Exit::Done)
 }
 
-async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) -> CommandResult {
-    let Some(host) = &arguments.on else { return Relay::typed()?.run(&laptop.enter()?).await };
+async fn run_from_laptop(
+    globals: &GlobalOptions,
+    laptop: &Laptop,
+    arguments: &Arguments,
+) -> CommandResult {
+    let Some(host) = &arguments.on else {
+        return RelayedCommand::from_command_line()?.run(&laptop.connect()?).await;
+    };
     if !host.contains('@') {
-        let entry = laptop.enter()?;
+        let entry = laptop.connect()?;
         if entry
-            .ask::<Vec<NodeView>>("nodes", Input::Nothing)?
+            .run_json::<Vec<NodeView>>("nodes", Input::Empty)?
             .iter()
             .any(|it| it.name == *host && it.connected)
         {
-            return Relay::typed()?.run(&entry).await;
+            return RelayedCommand::from_command_line()?.run(&entry).await;
         }
     }
-    let server = Remote::open(laptop.login_of(host))?;
-    let running = server.start(&arguments.script(shared.output), Input::Nothing)?;
+    let server = SshSession::open(laptop.login_for(host))?;
+    let running = server.start(&arguments.script(globals.output), Input::Empty)?;
     relay::wait(&server, running).await.map(Exit::from_status)
 }
 
 /// Returns whether a server sends its lines through the mesh. If it is a member and does not, says why.
-async fn answers_in_mesh(shared: &Shared, host: &str, arguments: &Arguments) -> bool {
-    let client = shared.client();
+async fn is_readable_through_mesh(
+    globals: &GlobalOptions,
+    host: &str,
+    arguments: &Arguments,
+) -> bool {
+    let client = globals.client();
     if !client.nodes().await.is_ok_and(|all| all.iter().any(|it| it.name == host)) {
         return false;
     }
     let Ok(group) = arguments.group.clone().resolve(&client).await else { return true };
-    let asked =
+    let response =
         client.output(&group, &host, &OutputQuery { lines: Some(0), ..Default::default() }).await;
-    asked
-        .inspect_err(|failed| tell_line(&format!("trying ssh, because {}", failed.message)))
+    response
+        .inspect_err(|failed| eprint_line(&format!("trying ssh, because {}", failed.message)))
         .is_ok()
 }
 
-fn show_plain(shared: &Shared, group: &GroupName, lines: &[String], place: &str) -> Exit {
-    show(shared.output, &lines, |lines| match lines.is_empty() {
-        true => format!("the service of {group} has written nothing on {place}"),
+fn show_plain(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    lines: &[String],
+    location: &str,
+) -> Exit {
+    show(globals.output, &lines, |lines| match lines.is_empty() {
+        true => format!("the service of {group} has written nothing on {location}"),
         false => lines.join("\n"),
     });
-    if shared.output == Format::Text {
-        advice(shared, group, &lines.join("\n")).iter().for_each(|it| tell_line(it));
+    if globals.output == OutputFormat::Text {
+        advice(globals, group, &lines.join("\n")).iter().for_each(|it| eprint_line(it));
     }
     Exit::Done
 }
 
 /// Says where else to look, or what to do about an error in the `output`.
-fn advice(shared: &Shared, group: &GroupName, output: &str) -> Option<String> {
-    let settings = local_config(&shared.data_dir).and_then(|mut it| it.groups.remove(group));
+fn advice(globals: &GlobalOptions, group: &GroupName, output: &str) -> Option<String> {
+    let settings = local_config(&globals.data_dir).and_then(|mut it| it.groups.remove(group));
     let hint = read_only_hint(output, group, settings.as_ref());
-    match definition::current_spec(&shared.data_dir, group) {
+    match definition::current_spec(&globals.data_dir, group) {
         _ if settings.is_some_and(|it| it.site == Some(SiteKind::Php)) => hint,
         Some(spec) if spec.is_files && !spec.workers.is_empty() => hint.or(Some(
             "The release has [files], so only its workers write here. The errors of its pages are in the log of the program that reads the \

@@ -17,53 +17,57 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
-use crate::terminal::output::{Format, in_one_line, printable, tell_line};
+use crate::terminal::output::{OutputFormat, eprint_line, printable, single_line};
 
 /// Pause before a server is asked for new lines.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for which answers are collected, so that their lines can be sorted.
-const SORTED_FOR: Duration = Duration::from_millis(250);
+const SORT_WINDOW: Duration = Duration::from_millis(250);
 
 /// Pause between two looks for new servers.
-const LISTED_EVERY: Duration = Duration::from_secs(5);
+const SERVER_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Servers whose last lines are read at once.
-const SERVERS_AT_ONCE: usize = 32;
+const CONCURRENT_READS_MAX: usize = 32;
 
 /// Line with its server.
-pub type Line = (String, OutputLine);
+pub type ServerLogLine = (String, OutputLine);
 
 /// Form of a line for people.
 #[derive(Clone, Copy)]
-pub enum Form {
+pub enum LineFormat {
     Bare,
     /// With its time, its server and its source.
-    Named,
+    Prefixed,
 }
 
 /// Reader of a group, or of one of its servers.
-pub struct Reader {
-    source: Source,
-    only: Option<String>,
+pub struct LogReader {
+    source: LogSource,
+    only_server: Option<String>,
     query: OutputQuery,
-    servers: BTreeMap<String, Server>,
+    servers: BTreeMap<String, ServerCursor>,
     /// Servers outside of the group, which are read for its builds and for the errors of its balancers.
     helpers: BTreeSet<String>,
 }
 
 /// Way to the lines of a group.
 #[derive(Clone)]
-struct Source {
+struct LogSource {
     client: ApiClient,
     group: GroupName,
     /// Pass that the key of a machine outside the mesh has signed for its server.
     pass: Option<LogAccessPass>,
 }
 
-impl Source {
+impl LogSource {
     /// Reads a page in a task of its own. All calls from outside share one connection, which a call that nobody polls would hold.
-    async fn page(&self, server: &str, query: OutputQuery) -> Result<OutputPage, CommandError> {
+    async fn fetch_page(
+        &self,
+        server: &str,
+        query: OutputQuery,
+    ) -> Result<OutputPage, CommandError> {
         let (Self { client, group, pass }, server) = (self.clone(), server.to_owned());
         let read = tokio::spawn(async move {
             match pass {
@@ -80,36 +84,42 @@ impl Source {
 }
 
 #[derive(Default)]
-struct Server {
+struct ServerCursor {
     /// Place up to which its lines were read; `None` before its first answer.
     last: Option<String>,
     /// Failure that the person was told last.
     failure: Option<String>,
 }
 
-impl Reader {
+impl LogReader {
     pub fn new(
         client: ApiClient,
         group: GroupName,
         only: Option<String>,
         query: OutputQuery,
     ) -> Self {
-        let source = Source { client, group, pass: None };
-        Self { source, only, query, servers: BTreeMap::new(), helpers: BTreeSet::new() }
+        let source = LogSource { client, group, pass: None };
+        Self {
+            source,
+            only_server: only,
+            query,
+            servers: BTreeMap::new(),
+            helpers: BTreeSet::new(),
+        }
     }
 
-    async fn names(&mut self) -> Result<Vec<String>, CommandError> {
-        if let Some(only) = &self.only {
+    async fn list_servers(&mut self) -> Result<Vec<String>, CommandError> {
+        if let Some(only) = &self.only_server {
             return Ok(vec![only.clone()]);
         }
-        let Source { client, group, pass } = &mut self.source;
+        let LogSource { client, group, pass } = &mut self.source;
         if let Some(server) = client.remote() {
             let sources = client.log_sources(group).await?;
             *pass = Some(LogAccessPass::sign(server.signer(), sources.reader, group));
             return Ok(sources.servers);
         }
         let nodes = client.nodes().await?.into_iter();
-        let members = nodes.filter(|it| it.groups.iter().any(|name| name == group.as_str()));
+        let members = nodes.filter(|node| node.groups.iter().any(|name| name == group.as_str()));
         let mut names = Vec::from_iter(members.map(|it| it.name));
         let status = client.status().await?;
         let helpers = status
@@ -130,69 +140,79 @@ impl Reader {
     ///
     /// # Errors
     /// No server of the group has answered.
-    pub async fn last_lines(&mut self) -> Result<Vec<Line>, CommandError> {
-        let asked = Vec::from_iter(
-            self.names().await?.into_iter().map(|name| self.ask(name, Duration::ZERO)),
+    pub async fn last_lines(&mut self) -> Result<Vec<ServerLogLine>, CommandError> {
+        let requests = Vec::from_iter(
+            self.list_servers()
+                .await?
+                .into_iter()
+                .map(|name| self.request_lines(name, Duration::ZERO)),
         );
-        let mut answers: Vec<_> = stream::iter(asked).buffered(SERVERS_AT_ONCE).collect().await;
-        if answers.iter().all(|(name, page)| page.is_err() || self.helpers.contains(name)) {
+        let mut responses: Vec<_> =
+            stream::iter(requests).buffered(CONCURRENT_READS_MAX).collect().await;
+        if responses.iter().all(|(name, page)| page.is_err() || self.helpers.contains(name)) {
             let none = CommandError::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
                 self.source.group
             ));
-            return Err(answers.drain(..).find_map(|(_, page)| page.err()).unwrap_or(none));
+            return Err(responses.drain(..).find_map(|(_, page)| page.err()).unwrap_or(none));
         }
         for (name, page) in
-            answers.iter().filter_map(|(name, page)| Some((name, page.as_ref().ok()?)))
+            responses.iter().filter_map(|(name, page)| Some((name, page.as_ref().ok()?)))
         {
             if self.query.since.is_some() && page.lines.iter().any(|it| it.time_micros.is_none()) {
-                tell_line(&format!(
+                eprint_line(&format!(
                     "warning: {name} has no systemd, so its lines have no times, and --since leaves none out"
                 ));
             } else if page.lines.len() == LINES_MAX as usize {
-                tell_line(&format!("warning: these are only the last {LINES_MAX} lines of {name}"));
+                eprint_line(&format!(
+                    "warning: these are only the last {LINES_MAX} lines of {name}"
+                ));
             }
         }
-        Ok(self.take(answers))
+        Ok(self.merge_responses(responses))
     }
 
     /// Prints new lines until nobody reads them.
-    pub async fn follow(&mut self, format: Format) {
-        let mut asked = FuturesUnordered::from_iter(
-            self.servers.keys().map(|name| self.ask(name.clone(), ASK_EVERY)),
+    pub async fn follow(&mut self, format: OutputFormat) {
+        let mut requests = FuturesUnordered::from_iter(
+            self.servers.keys().map(|name| self.request_lines(name.clone(), POLL_INTERVAL)),
         );
         let (mut names, mut listed) =
             (Vec::from_iter(self.servers.keys().cloned()), Instant::now());
         loop {
-            let answers: Vec<_> = (&mut asked)
+            let responses: Vec<_> = (&mut requests)
                 .chain(stream::pending())
-                .take_until(tokio::time::sleep(SORTED_FOR))
+                .take_until(tokio::time::sleep(SORT_WINDOW))
                 .collect()
                 .await;
             let pause = |page: &Result<OutputPage, CommandError>| {
-                if page.as_ref().is_ok_and(|it| it.partial) { Duration::ZERO } else { ASK_EVERY }
+                if page.as_ref().is_ok_and(|it| it.partial) {
+                    Duration::ZERO
+                } else {
+                    POLL_INTERVAL
+                }
             };
             let mut next =
-                Vec::from_iter(answers.iter().map(|(name, page)| (name.clone(), pause(page))));
-            let lines = self.take(answers);
+                Vec::from_iter(responses.iter().map(|(name, page)| (name.clone(), pause(page))));
+            let lines = self.merge_responses(responses);
             if !self.print(format, &lines) {
                 return;
             }
-            if listed.elapsed() >= LISTED_EVERY {
-                (names, listed) = (self.names().await.unwrap_or(names), Instant::now());
+            if listed.elapsed() >= SERVER_REFRESH_INTERVAL {
+                (names, listed) = (self.list_servers().await.unwrap_or(names), Instant::now());
                 for name in names
                     .iter()
                     .filter(|it| !self.servers.contains_key(*it))
                     .cloned()
                     .collect::<Vec<_>>()
                 {
-                    self.servers.insert(name.clone(), Server::default());
+                    self.servers.insert(name.clone(), ServerCursor::default());
                     next.push((name, Duration::ZERO));
                 }
             }
             for (name, pause) in next {
                 match names.contains(&name) {
-                    true => asked.push(self.ask(name, pause)),
+                    true => requests.push(self.request_lines(name, pause)),
                     false => drop(self.servers.remove(&name)),
                 }
             }
@@ -200,7 +220,7 @@ impl Reader {
     }
 
     /// Asks a server after a pause: for its last lines, or for those after the ones that it has sent.
-    fn ask(
+    fn request_lines(
         &self,
         name: String,
         pause: Duration,
@@ -211,17 +231,22 @@ impl Reader {
             tokio::time::sleep(pause).await;
             let page = match after {
                 Some(_) => {
-                    source.page(&name, OutputQuery { after, lines: Some(LINES_MAX), ..query }).await
+                    source
+                        .fetch_page(&name, OutputQuery { after, lines: Some(LINES_MAX), ..query })
+                        .await
                 }
-                None => last_pages(&source, &name, query).await,
+                None => fetch_tail(&source, &name, query).await,
             };
             (name, page)
         }
     }
 
-    fn take(&mut self, answers: Vec<(String, Result<OutputPage, CommandError>)>) -> Vec<Line> {
+    fn merge_responses(
+        &mut self,
+        responses: Vec<(String, Result<OutputPage, CommandError>)>,
+    ) -> Vec<ServerLogLine> {
         let mut lines = Vec::new();
-        for (name, page) in answers {
+        for (name, page) in responses {
             let server = self.servers.entry(name.clone()).or_default();
             let before = std::mem::replace(
                 &mut server.failure,
@@ -229,12 +254,12 @@ impl Reader {
             );
             match page {
                 Ok(page) => {
-                    before.inspect(|_| tell_line(&format!("{name} answers again")));
+                    before.inspect(|_| eprint_line(&format!("{name} answers again")));
                     server.last = Some(page.last);
                     lines.extend(page.lines.into_iter().map(|line| (name.clone(), line)));
                 }
                 Err(failed) if before != server.failure => {
-                    tell_line(&format!("warning: no lines of {name}: {}", failed.message))
+                    eprint_line(&format!("warning: no lines of {name}: {}", failed.message))
                 }
                 Err(_) => {}
             }
@@ -244,29 +269,30 @@ impl Reader {
     }
 
     /// Returns the lines of an entry. Each has the names, so that no service can pass for another server.
-    pub fn texts(&self, (server, line): &Line, form: Form) -> Vec<String> {
+    pub fn format_entry(&self, (server, line): &ServerLogLine, form: LineFormat) -> Vec<String> {
         let width = self.servers.keys().map(String::len).max().unwrap_or_default();
-        let time = time_of(line)
-            .map(|it| it.to_zoned(TimeZone::system()).strftime("%b %d %T ").to_string());
-        let start = match form {
-            Form::Bare => in_one_line(&label(line)).into_owned(),
-            Form::Named => format!(
+        let time = time_of(line).map(|timestamp| {
+            timestamp.to_zoned(TimeZone::system()).strftime("%b %d %T ").to_string()
+        });
+        let prefix = match form {
+            LineFormat::Bare => single_line(&label(line)).into_owned(),
+            LineFormat::Prefixed => format!(
                 "{}{server:width$} {}: ",
                 time.unwrap_or_default(),
-                in_one_line(&line.source)
+                single_line(&line.source)
             ),
         };
         line.text
             .split('\n')
-            .map(|text| format!("{start}{}", text.trim_end_matches('\r')))
+            .map(|text| format!("{prefix}{}", text.trim_end_matches('\r')))
             .collect()
     }
 
     /// Prints lines, as JSON each as an object of its own. Returns whether the output still has a reader.
-    pub fn print(&self, format: Format, lines: &[Line]) -> bool {
+    pub fn print(&self, format: OutputFormat, lines: &[ServerLogLine]) -> bool {
         let texts = lines.iter().flat_map(|entry @ (server, line)| match format {
-            Format::Text => self.texts(entry, Form::Named),
-            Format::Json => vec![json!({"time": time_of(line).map(|it| it.to_string()), "server": server, "source": line.source, "text": line.text}).to_string()],
+            OutputFormat::Text => self.format_entry(entry, LineFormat::Prefixed),
+            OutputFormat::Json => vec![json!({"time": time_of(line).map(|it| it.to_string()), "server": server, "source": line.source, "text": line.text}).to_string()],
         });
         let mut output = std::io::stdout().lock();
         texts.into_iter().all(|text| writeln!(output, "{}", printable(&text)).is_ok())
@@ -278,17 +304,17 @@ fn time_of(line: &OutputLine) -> Option<Timestamp> {
 }
 
 /// Reads pages backward until they have the lines of the query, and joins them.
-async fn last_pages(
-    source: &Source,
+async fn fetch_tail(
+    source: &LogSource,
     server: &str,
     mut query: OutputQuery,
 ) -> Result<OutputPage, CommandError> {
-    let wanted = query.lines.unwrap_or(DEFAULT_LINES) as usize;
-    let mut all = source.page(server, query.clone()).await?;
-    while all.partial && all.lines.len() < wanted && query.before.as_ref() != Some(&all.first) {
+    let limit = query.lines.unwrap_or(DEFAULT_LINES) as usize;
+    let mut all = source.fetch_page(server, query.clone()).await?;
+    while all.partial && all.lines.len() < limit && query.before.as_ref() != Some(&all.first) {
         (query.before, query.lines) =
-            (Some(all.first), u32::try_from(wanted - all.lines.len()).ok());
-        let older = source.page(server, query.clone()).await?;
+            (Some(all.first), u32::try_from(limit - all.lines.len()).ok());
+        let older = source.fetch_page(server, query.clone()).await?;
         all = OutputPage { lines: [older.lines, all.lines].concat(), last: all.last, ..older };
     }
     Ok(OutputPage { partial: false, ..all })

@@ -7,13 +7,13 @@ use crate::options::value::parse_duration;
 
 /// Returns the Unix time of a text.
 pub fn parse(text: &str) -> Result<u64, String> {
-    let time = seen_from(&Zoned::now(), text.trim()).ok_or(
+    let time = parse_relative_to(&Zoned::now(), text.trim()).ok_or(
         "write a duration or a time, such as 10m, 2h, today, 14:30, or '2026-03-01 14:30'",
     )?;
     Ok(u64::try_from(time.as_second()).unwrap_or_default())
 }
 
-fn seen_from(now: &Zoned, text: &str) -> Option<Timestamp> {
+fn parse_relative_to(now: &Zoned, text: &str) -> Option<Timestamp> {
     let (lower, zone) = (text.to_lowercase(), now.time_zone().clone());
     let ago = lower.trim_end_matches("ago").trim();
     let local = match ago {
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn ordinary_spellings_give_the_same_time() {
         let now: Zoned = "2026-03-02T10:00+01:00[+01:00]".parse().unwrap();
-        let time = |text| seen_from(&now, text).map(|it| it.to_string());
+        let time = |text| parse_relative_to(&now, text).map(|it| it.to_string());
         for text in [
             "30m",
             "30 minutes ago",

@@ -1,6 +1,6 @@
 //! `baton new`: writes the `baton.toml` of a project.
 
-mod surroundings;
+mod project_context;
 
 use std::path::PathBuf;
 
@@ -9,9 +9,9 @@ use baton_base::id::ServiceName;
 use baton_source::project::setup::DOMAIN_PLACEHOLDER;
 use baton_source::project::{self, DockerfileChoice};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::done;
-use surroundings::Surroundings;
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::print_done;
+use project_context::ProjectContext;
 
 /// Look at a project, and write its baton.toml.
 ///
@@ -42,21 +42,21 @@ pub struct Arguments {
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments { directory, service, dockerfile, framework, dry_run }: Arguments,
 ) -> CommandResult {
-    let wanted = match dockerfile.as_deref().map(str::trim) {
+    let choice = match dockerfile.as_deref().map(str::trim) {
         None => DockerfileChoice::Best,
         Some(word) if word.eq_ignore_ascii_case("none") => DockerfileChoice::Plain,
         Some(path) => DockerfileChoice::Named(path),
     };
-    let mut proposal = project::propose(&directory, framework.as_deref(), wanted)?;
-    let around = Surroundings::of(shared, &directory).await;
+    let mut proposal = project::propose(&directory, framework.as_deref(), choice)?;
+    let context = ProjectContext::discover(globals, &directory).await;
     proposal.service =
-        service.map_or_else(|| around.service(&proposal.service), |it| it.to_string());
+        service.map_or_else(|| context.choose_service_name(&proposal.service), |it| it.to_string());
     let path = (!dry_run).then(|| project::write(&directory, &proposal)).transpose()?;
     let (found, text, setup) =
-        (proposal.description(), proposal.to_toml(), proposal.setup(&directory, &around.mesh));
+        (proposal.description(), proposal.to_toml(), proposal.setup(&directory, &context.mesh));
     let findings = proposal.notes(&setup);
 
     let mut lines = vec![match &path {
@@ -65,7 +65,7 @@ pub async fn run(
     }];
     lines.extend(findings.iter().map(|finding| format!("  - {finding}")));
     let indented = |text: &str| Vec::from_iter(text.lines().map(|line| format!("    {line}")));
-    lines.extend(around.remark.clone());
+    lines.extend(context.hint.clone());
     if setup.commands.is_empty() && !setup.has_group {
         lines.push(
             "In /etc/baton/node.toml of each server, followed by `baton config reload`:".to_owned(),
@@ -78,7 +78,7 @@ pub async fn run(
         }
         false => "Next, in the project's directory:".to_owned(),
     });
-    let commands = around.connect.iter().chain(&setup.commands).chain([&setup.deploy]);
+    let commands = context.connect.iter().chain(&setup.commands).chain([&setup.deploy]);
     lines.extend(commands.flat_map(|command| indented(command)));
     lines.extend(dry_run.then(|| format!("\n{text}")));
 
@@ -86,8 +86,8 @@ pub async fn run(
         "found": found, "path": path, "text": text, "probe": proposal.probe_summary(), "dockerfile": proposal.dockerfile(),
         "findings": findings, "guesses": proposal.assumptions(), "unknown": proposal.unknown(), "warnings": proposal.warnings(),
         "unused": proposal.unused, "variables": proposal.variables,
-        "node_toml": setup.node_toml, "connect": around.connect, "commands": setup.commands, "deploy": setup.deploy,
+        "node_toml": setup.node_toml, "connect": context.connect, "commands": setup.commands, "deploy": setup.deploy,
     });
-    done(shared.output, json, &lines.join("\n"));
+    print_done(globals.output, json, &lines.join("\n"));
     Ok(Exit::Done)
 }

@@ -17,14 +17,14 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::RelayedCommand;
 use crate::laptop::transfer;
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
-use crate::ssh::Remote;
-use crate::terminal::output::done;
+use crate::ssh::SshSession;
+use crate::terminal::output::print_done;
 use crate::terminal::signals::Signals;
-use crate::views::transfer::{fetch, keep};
+use crate::views::transfer::{fetch, keep_alive};
 
 /// Fetch a release from the mesh, and copy its files into a directory.
 ///
@@ -44,23 +44,23 @@ pub struct Arguments {
 }
 
 /// Fetches the release, and copies it.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let to = std::path::absolute(&arguments.to).map_err(CommandError::error)?;
     // The directory is made twice: first to refuse a bad place before a long transfer, and then once signals are caught.
-    drop(directory_beside(&to)?);
-    if let Some(laptop) = &shared.laptop {
-        return download(shared, &laptop.enter()?, &arguments, &to);
+    drop(temp_dir_next_to(&to)?);
+    if let Some(laptop) = &globals.laptop {
+        return download(globals, &laptop.connect()?, &arguments, &to);
     }
     let request = FetchRequest { release: arguments.release };
-    let (transfer, tree) = fetch(shared, &request, arguments.timeout).await?;
-    let (signals, copy) = (Signals::catch()?, directory_beside(&to)?);
+    let (transfer, tree) = fetch(globals, &request, arguments.timeout).await?;
+    let (signals, copy) = (Signals::catch()?, temp_dir_next_to(&to)?);
     let release = transfer.release.parse().map_err(CommandError::error)?;
     let (stop, path) = (Arc::new(AtomicBool::new(false)), copy.path().to_owned());
     let stopped = Arc::clone(&stop);
     let copying = spawn_blocking(move || copy_release(release, &tree, &path, &stopped));
     let copied = tokio::select! {
         copied = copying => copied.map_err(CommandError::error)?,
-        never = keep(shared, &request) => match never {},
+        never = keep_alive(globals, &request) => match never {},
         never = stop_at_signal(signals, &stop) => match never {},
     };
     copied.map_err(|error| match error {
@@ -70,27 +70,39 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         _ => CommandError::error(error),
     })?;
     let ReleaseTransferView { release, service, version, .. } = transfer;
-    deliver(shared, copy.path(), &to, Fetched { release, service, version })
+    move_into_place(globals, copy.path(), &to, FetchedRelease { release, service, version })
 }
 
 /// Release that was fetched.
 #[derive(Deserialize)]
-struct Fetched {
+struct FetchedRelease {
     release: String,
     service: String,
     version: Option<String>,
 }
 
 /// Lets a server fetch and check the release, and copies it from there.
-fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) -> CommandResult {
+fn download(
+    globals: &GlobalOptions,
+    server: &SshSession,
+    arguments: &Arguments,
+    to: &Path,
+) -> CommandResult {
     let timeout = format!("--timeout={}ms", arguments.timeout.as_millis());
-    let get =
-        Relay::new(["release", "get", "--to=files", "-ojson", &timeout, "--", &arguments.release])
-            .line();
+    let get = RelayedCommand::new([
+        "release",
+        "get",
+        "--to=files",
+        "-ojson",
+        &timeout,
+        "--",
+        &arguments.release,
+    ])
+    .shell_command();
     let script = format!(
         r#"set -e; own=$(mktemp -d -p /var/tmp); trap 'rm -rf "$own"' EXIT; cd "$own"; {get} >&2; tar -c -C files ."#
     );
-    let (copy, archive) = (directory_beside(to)?, directory_beside(to)?);
+    let (copy, archive) = (temp_dir_next_to(to)?, temp_dir_next_to(to)?);
     let archive = archive.path().join("files.tar");
     let fetched = transfer::download(
         server,
@@ -103,25 +115,30 @@ fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) 
     archive
         .unpack(copy.path())
         .map_err(|error| CommandError::error(format!("{:#}", anyhow::Error::from(error))))?;
-    deliver(shared, copy.path(), to, serde_json::from_value(fetched).map_err(CommandError::error)?)
+    move_into_place(
+        globals,
+        copy.path(),
+        to,
+        serde_json::from_value(fetched).map_err(CommandError::error)?,
+    )
 }
 
 /// Gives the complete copy its name.
-fn deliver(
-    shared: &Shared,
+fn move_into_place(
+    globals: &GlobalOptions,
     copy: &Path,
     to: &Path,
-    Fetched { release, service, version }: Fetched,
+    FetchedRelease { release, service, version }: FetchedRelease,
 ) -> CommandResult {
     let moved = FileAccess::Public.set_on_directory(copy).and_then(|()| std::fs::rename(copy, to));
     moved.map_err(|error| {
         CommandError::error(format!("cannot move the files to {}: {error}", to.display()))
     })?;
-    let words =
+    let message =
         format!("{service} {} is in {}", version.as_deref().unwrap_or_default(), to.display());
     let result =
         json!({ "release": release, "service": service, "version": version, "directory": to });
-    done(shared.output, result, &words);
+    print_done(globals.output, result, &message);
     Ok(Exit::Done)
 }
 
@@ -134,7 +151,7 @@ async fn stop_at_signal(mut signals: Signals, stop: &AtomicBool) -> Infallible {
 }
 
 /// Returns a temporary directory that can take the place of `to`.
-fn directory_beside(to: &Path) -> Result<tempfile::TempDir, CommandError> {
+fn temp_dir_next_to(to: &Path) -> Result<tempfile::TempDir, CommandError> {
     let is_free = !to.exists() || to.read_dir().is_ok_and(|mut entries| entries.next().is_none());
     let Some(parent) = to.parent().filter(|_| is_free) else {
         return Err(CommandError::refused(format!(

@@ -8,16 +8,16 @@ pub mod sign;
 use baton_api::exit::{CommandResult, Exit};
 use baton_api::view::{ReleaseView, format_bytes};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{or_dash, short_id, show, table, yes};
-use crate::views::commit_in_words;
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{or_dash, short_id, show, table, yes_or_no};
+use crate::views::format_commit;
 
 /// Maximum number of nodes that a table lists by name; more are counted.
-const NAMED_MAX: usize = 4;
+const LISTED_NODES_MAX: usize = 4;
 
 /// Subcommands of `baton release`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ReleaseSubcommand {
     /// List the releases that the mesh knows.
     List,
     Seed(seed::Arguments),
@@ -26,30 +26,30 @@ pub enum Command {
     Scrub(scrub::Arguments),
 }
 
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, command: ReleaseSubcommand) -> CommandResult {
     match command {
-        Command::List => list(shared).await,
-        Command::Seed(arguments) => seed::run(shared, arguments).await,
-        Command::Sign(arguments) => sign::run(shared, arguments).await,
-        Command::Get(arguments) => get::run(shared, arguments).await,
-        Command::Scrub(arguments) => scrub::run(shared, arguments).await,
+        ReleaseSubcommand::List => list(globals).await,
+        ReleaseSubcommand::Seed(arguments) => seed::run(globals, arguments).await,
+        ReleaseSubcommand::Sign(arguments) => sign::run(globals, arguments).await,
+        ReleaseSubcommand::Get(arguments) => get::run(globals, arguments).await,
+        ReleaseSubcommand::Scrub(arguments) => scrub::run(globals, arguments).await,
     }
 }
 
-async fn list(shared: &Shared) -> CommandResult {
-    let releases = shared.client().releases().await?;
-    show(shared.output, &releases, |releases| {
-        let row = |it: &ReleaseView| {
+async fn list(globals: &GlobalOptions) -> CommandResult {
+    let releases = globals.client().releases().await?;
+    show(globals.output, &releases, |releases| {
+        let row = |release: &ReleaseView| {
             vec![
-                it.service.clone(),
-                it.version.clone(),
-                it.sequence.to_string(),
-                format_bytes(it.size_bytes),
-                it.files.to_string(),
-                held(it),
-                yes(it.registered),
-                or_dash(it.origin.as_ref().map(commit_in_words).as_ref()),
-                short_id(&it.id),
+                release.service.clone(),
+                release.version.clone(),
+                release.sequence.to_string(),
+                format_bytes(release.size_bytes),
+                release.files.to_string(),
+                format_holders(release),
+                yes_or_no(release.registered),
+                or_dash(release.origin.as_ref().map(format_commit).as_ref()),
+                short_id(&release.id),
             ]
         };
         let rows: Vec<_> = releases.iter().map(row).collect();
@@ -70,10 +70,10 @@ async fn list(shared: &Shared) -> CommandResult {
 }
 
 /// Names the nodes that have all of a release. Only the leader knows this for every node.
-fn held(release: &ReleaseView) -> String {
+fn format_holders(release: &ReleaseView) -> String {
     match release.held_by.as_deref() {
         Some([]) => "nobody".to_owned(),
-        Some(nodes) if nodes.len() > NAMED_MAX => format!("{} nodes", nodes.len()),
+        Some(nodes) if nodes.len() > LISTED_NODES_MAX => format!("{} nodes", nodes.len()),
         Some(nodes) => nodes.join(", "),
         None if release.staged_here => "this node".to_owned(),
         None => "not here".to_owned(),

@@ -5,10 +5,10 @@ use std::time::Duration;
 use baton_api::exit::{CommandError, CommandResult, Exit};
 use baton_api::view::ReleaseTransferView;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{show, table};
-use crate::views::transfer::{LOOK_EVERY, TransferView};
+use crate::views::transfer::{POLL_INTERVAL, TransferDisplay};
 
 /// Check the releases on this server, and repair damaged files from other servers.
 ///
@@ -24,20 +24,20 @@ pub struct Arguments {
 }
 
 /// Starts the checks, and waits for them and the repairs.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let mut releases = shared.client().scrub().await?;
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let mut releases = globals.client().scrub().await?;
     while releases.iter().any(|release| release.staged && release.waits_for_disk) {
-        releases = look_again(shared).await?;
+        releases = poll_transfers(globals).await?;
     }
     let is_damaged = |release: &&ReleaseTransferView| release.damage.is_some() && !release.staged;
-    let mut view = TransferView::new(shared.output);
+    let mut view = TransferDisplay::new(globals.output);
     while releases.iter().any(|it| is_damaged(&it)) && view.idle() <= arguments.timeout {
-        view.show(&sum(releases.iter().filter(|release| release.damage.is_some())));
-        releases = look_again(shared).await?;
+        view.show(&combined_transfer(releases.iter().filter(|release| release.damage.is_some())));
+        releases = poll_transfers(globals).await?;
     }
     drop(view);
     releases.sort_by(|a, b| (&a.service, &a.version).cmp(&(&b.service, &b.version)));
-    show(shared.output, &releases, |releases| {
+    show(globals.output, &releases, |releases| {
         table(&["SERVICE", "VERSION", "RESULT"], &releases.iter().map(row).collect::<Vec<_>>())
     });
     let Some(lost) = releases.iter().find(is_damaged) else { return Ok(Exit::Done) };
@@ -48,13 +48,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     Err(CommandError { message, exit: Exit::Paused })
 }
 
-async fn look_again(shared: &Shared) -> Result<Vec<ReleaseTransferView>, CommandError> {
-    tokio::time::sleep(LOOK_EVERY).await;
-    shared.client().transfers().await
+async fn poll_transfers(globals: &GlobalOptions) -> Result<Vec<ReleaseTransferView>, CommandError> {
+    tokio::time::sleep(POLL_INTERVAL).await;
+    globals.client().transfers().await
 }
 
 /// Returns several repairs as one transfer.
-fn sum<'a>(repairs: impl Iterator<Item = &'a ReleaseTransferView>) -> ReleaseTransferView {
+fn combined_transfer<'a>(
+    repairs: impl Iterator<Item = &'a ReleaseTransferView>,
+) -> ReleaseTransferView {
     let mut all = ReleaseTransferView::default();
     for repair in repairs {
         all.waits_for_disk |= repair.waits_for_disk;

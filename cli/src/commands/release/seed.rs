@@ -9,7 +9,7 @@ use baton_spec::service;
 use clap::builder::ArgPredicate;
 
 use crate::laptop::transfer;
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::source::{AssetArguments, ImageArguments};
 use crate::terminal::output::{print_line, show};
 
@@ -36,21 +36,21 @@ pub struct Arguments {
     image: ImageArguments,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { source, service, version, asset, image, .. } = arguments;
     let Some(source) = source.filter(|_| !arguments.example_config) else {
         print_line(service::EXAMPLE.trim_end());
         return Ok(Exit::Done);
     };
-    let (context, asset, image) = (shared.context(), asset.into(), image.into());
-    let source = match transfer::uploaded()? {
+    let (context, asset, image) = (globals.client_context(), asset.into(), image.into());
+    let source = match transfer::uploaded_source()? {
         Some(source) => source,
         None => {
             let files = FileInput::parse(&source, asset, image, false)?;
-            if let Some(laptop) = &shared.laptop {
+            if let Some(laptop) = &globals.laptop {
                 let (source, server) =
-                    (files.for_upload(&context, version.as_ref()).await?, laptop.enter()?);
-                return transfer::upload(shared, &server, source)?.run(&server).await;
+                    (files.for_upload(&context, version.as_ref()).await?, laptop.connect()?);
+                return transfer::upload(globals, &server, source)?.run(&server).await;
             }
             let source = files.fetch(&context, None).await?;
             source.check(&context, version.as_ref()).map(|()| source)?
@@ -58,12 +58,12 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     };
     build::reject_if_build_needed(&source)?;
     let seeded = seeding::seed(&context, &source, service, version).await?;
-    show(shared.output, &seeded, seeding::describe);
+    show(globals.output, &seeded, seeding::describe);
     match seeded.obstacle {
         None => Ok(Exit::Done),
-        Some(why) => {
+        Some(blocker) => {
             let text = format!(
-                "the release spreads, but is not registered yet: {why}; run the same command again"
+                "the release spreads, but is not registered yet: {blocker}; run the same command again"
             );
             Err(CommandError { message: text, exit: Exit::NoQuorum })
         }

@@ -10,7 +10,7 @@ use baton_source::ReleaseSource;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::options::source::ImageArguments;
 use crate::terminal::output::show;
 
@@ -48,7 +48,7 @@ pub struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Signed {
+struct SignResult {
     release: String,
     service: String,
     version: String,
@@ -58,26 +58,26 @@ struct Signed {
 }
 
 /// Signs a release, and writes it to a file.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { directory, version, service, to, key_file, image } = arguments;
     let signer = signer(key_file.as_deref())?;
-    let beside = to.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
-    let beside = if beside.as_os_str().is_empty() { Path::new(".") } else { beside };
-    let context = shared.context();
+    let output_dir = to.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
+    let output_dir = if output_dir.as_os_str().is_empty() { Path::new(".") } else { output_dir };
+    let context = globals.client_context();
     let source = ReleaseSource::from_local_path(&directory.to_string_lossy())?
         .with_image(&context, &image.into(), None)
         .await?;
     source.check(&context, Some(&version))?;
     source.warn_of_macos(&context);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
-    check_outside(&directory, beside)?;
+    check_outside_source(&directory, output_dir)?;
     let new = NewRelease { directory, service, version, origin };
-    let release = SignedRelease::make(&signer, new, beside)?;
+    let release = SignedRelease::make(&signer, new, output_dir)?;
     let header = release.header();
     let name = format!("{}-{}.release", header.service, header.version);
     let file = to.unwrap_or_else(|| name.into());
     release.write(None, &file)?;
-    let signed = Signed {
+    let signed = SignResult {
         release: release.id().to_string(),
         service: header.service.to_string(),
         version: header.version.to_string(),
@@ -85,16 +85,19 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         files: header.files,
         file,
     };
-    show(shared.output, &signed, |it| {
-        let size = format_bytes(it.size_bytes);
-        let file = it.file.display();
-        format!("release {} {} ({} files, {size}) is in {file}", it.service, it.version, it.files)
+    show(globals.output, &signed, |result| {
+        let size = format_bytes(result.size_bytes);
+        let file = result.file.display();
+        format!(
+            "release {} {} ({} files, {size}) is in {file}",
+            result.service, result.version, result.files
+        )
     });
     Ok(Exit::Done)
 }
 
 /// Refuses to write the release file into the directory: the next release would contain it.
-fn check_outside(source: &Path, target: &Path) -> Result<(), CommandError> {
+fn check_outside_source(source: &Path, target: &Path) -> Result<(), CommandError> {
     let (source, target) = (source.canonicalize(), target.canonicalize());
     match (source, target) {
         (Ok(source), Ok(target)) if target.starts_with(&source) => Err(CommandError::refused(

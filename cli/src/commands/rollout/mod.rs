@@ -17,17 +17,17 @@ use baton_deploy::wait::wait;
 use baton_rollout::cluster::command::RolloutOperation;
 use serde_json::json;
 
-use crate::cli::advice::for_reader;
+use crate::cli::advice::adapt_to_user;
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, or_dash, show, table, tell_line, yes};
+use crate::terminal::output::{eprint_line, or_dash, print_done, show, table, yes_or_no};
 use crate::views::rollout::{stage, traffic};
-use crate::views::{gate_in_words, past_in_rows};
+use crate::views::{format_gate, rollouts_table};
 
 /// Subcommands of `baton rollout`.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum RolloutSubcommand {
     /// Show the last rollout of a group.
     #[command(alias = "status")]
     Show {
@@ -68,74 +68,94 @@ pub enum Command {
 }
 
 /// Shows or controls a rollout.
-pub async fn run(shared: &Shared, command: Command) -> CommandResult {
-    let context = shared.context();
+pub async fn run(globals: &GlobalOptions, command: RolloutSubcommand) -> CommandResult {
+    let context = globals.client_context();
     match command {
-        Command::Show { on, wait: true, timeout } => {
+        RolloutSubcommand::Show { on, wait: true, timeout } => {
             let group = on.resolve(&context.client).await?;
             // After a push, this is often still the rollout before the one that the person means.
             if let Ok(RolloutView { version, ended_at: Some(at), .. }) =
-                latest(shared, &group).await
+                latest_rollout(globals, &group).await
             {
                 let ago = format_duration(unix_time().as_secs().saturating_sub(at));
-                tell_line(&format!(
+                eprint_line(&format!(
                     "no rollout is under way; the last one, of {version}, ended {ago} ago"
                 ));
             }
             wait(&context, &group, None, timeout).await
         }
-        Command::Show { on, .. } => {
+        RolloutSubcommand::Show { on, .. } => {
             let group = on.resolve(&context.client).await?;
-            show(shared.output, &latest(shared, &group).await?, in_rows);
+            show(globals.output, &latest_rollout(globals, &group).await?, format_rollout);
             Ok(Exit::Done)
         }
-        Command::List(on) => {
+        RolloutSubcommand::List(on) => {
             let group = on.resolve(&context.client).await?;
-            show(shared.output, &past(shared, &group).await?, |past| past_in_rows(past, false));
+            show(globals.output, &past_rollouts(globals, &group).await?, |past| {
+                rollouts_table(past, false)
+            });
             Ok(Exit::Done)
         }
-        Command::Pause(on) => {
-            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Pause).await
+        RolloutSubcommand::Pause(on) => {
+            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Pause)
+                .await
         }
-        Command::Resume(on) => {
-            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Resume).await
+        RolloutSubcommand::Resume(on) => {
+            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Resume)
+                .await
         }
-        Command::Promote(on) => {
-            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Promote).await
+        RolloutSubcommand::Promote(on) => {
+            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Promote)
+                .await
         }
-        Command::Abort(on) => {
-            steer(shared, &on.resolve(&context.client).await?, RolloutOperation::Abort).await
+        RolloutSubcommand::Abort(on) => {
+            run_operation(globals, &on.resolve(&context.client).await?, RolloutOperation::Abort)
+                .await
         }
-        Command::Rollback(arguments) => rollback::run(shared, arguments).await,
-        Command::Override { permit, fenced, reason } => {
+        RolloutSubcommand::Rollback(arguments) => rollback::run(globals, arguments).await,
+        RolloutSubcommand::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: user_name() };
-            shared.client().override_permit(&permit, &request).await?;
-            let told = json!({"permit": permit.to_string(), "closed": true});
-            done(shared.output, told, &format!("permit {permit} is closed"));
+            globals.client().override_permit(&permit, &request).await?;
+            let result = json!({"permit": permit.to_string(), "closed": true});
+            print_done(globals.output, result, &format!("permit {permit} is closed"));
             Ok(Exit::Done)
         }
     }
 }
 
-async fn latest(shared: &Shared, group: &GroupName) -> Result<RolloutView, CommandError> {
-    shared.client().rollout(&group, &RolloutQuery::default()).await
+async fn latest_rollout(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<RolloutView, CommandError> {
+    globals.client().rollout(&group, &RolloutQuery::default()).await
 }
 
 /// Returns the last rollouts of a group, the latest first.
-async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRolloutView>, CommandError> {
-    shared.client().past_rollouts(&group).await
+async fn past_rollouts(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<Vec<PastRolloutView>, CommandError> {
+    globals.client().past_rollouts(&group).await
 }
 
-async fn steer(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> CommandResult {
-    order(shared, group, wanted).await?;
-    confirm(shared, group, wanted).await
+async fn run_operation(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    operation: RolloutOperation,
+) -> CommandResult {
+    submit_operation(globals, group, operation).await?;
+    print_accepted(globals, group, operation).await
 }
 
 /// Says what an order does that the mesh has accepted.
-async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> CommandResult {
-    let effect = match wanted {
+async fn print_accepted(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    operation: RolloutOperation,
+) -> CommandResult {
+    let effect = match operation {
         RolloutOperation::Pause => "pauses when the servers that have begun are done".to_owned(),
-        RolloutOperation::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
+        RolloutOperation::Resume if latest_rollout(globals, group).await.is_ok_and(|view| view.back) => {
             format!(
                 "goes on with its rollback. To wait for its end: baton rollout show -g {group} --wait"
             )
@@ -153,29 +173,29 @@ async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -
             format!("turns back. To wait for its end: baton rollout show -g {group} --wait")
         }
     };
-    done(
-        shared.output,
-        json!({"order": wanted, "group": group}),
+    print_done(
+        globals.output,
+        json!({"order": operation, "group": group}),
         &format!("the rollout of {group} {effect}"),
     );
     Ok(Exit::Done)
 }
 
-async fn order(
-    shared: &Shared,
+async fn submit_operation(
+    globals: &GlobalOptions,
     group: &GroupName,
-    order: RolloutOperation,
+    operation: RolloutOperation,
 ) -> Result<(), CommandError> {
-    baton_deploy::commands::control_rollout(&shared.client(), group, order).await.map(drop)
+    baton_deploy::commands::control_rollout(&globals.client(), group, operation).await.map(drop)
 }
 
-fn in_rows(view: &RolloutView) -> String {
+fn format_rollout(view: &RolloutView) -> String {
     let row = |node: &RolloutNode| {
         vec![
             node.name.clone(),
             node.standing.to_string(),
             or_dash(node.version.as_ref()),
-            node.staged.map_or_else(|| "?".to_owned(), yes),
+            node.staged.map_or_else(|| "?".to_owned(), yes_or_no),
             node.condition.as_deref().map_or("?", first_line).to_owned(),
             or_dash(node.permit.as_ref()),
         ]
@@ -190,7 +210,7 @@ fn in_rows(view: &RolloutView) -> String {
         .as_deref()
         .into_iter()
         .chain(stale)
-        .map(|it| format!("\n{}", for_reader(it)))
+        .map(|it| format!("\n{}", adapt_to_user(it)))
         .collect();
     let task = |task: &TaskView| {
         let node = task.node.as_ref().map(|node| format!(" on {node}"));
@@ -202,7 +222,7 @@ fn in_rows(view: &RolloutView) -> String {
             node.unwrap_or_default()
         )
     };
-    let gate = |gate: &GateView| format!("\n{}", gate_in_words(gate));
+    let gate = |gate: &GateView| format!("\n{}", format_gate(gate));
     let tasks: String = view
         .tasks
         .iter()
@@ -222,15 +242,15 @@ fn in_rows(view: &RolloutView) -> String {
         or_dash(view.limit.as_ref()),
         reason,
         table(&["NODE", "STANDING", "VERSION", "STAGED", "CONDITION", "PERMIT"], &rows)
-            + &instances_in_rows(view)
+            + &instances_table(view)
     )
 }
 
 /// Lists the instances of the servers that have two slots.
-fn instances_in_rows(view: &RolloutView) -> String {
-    let row = |node: &RolloutNode, (role, it): (&str, &InstanceView)| {
-        let (slot, port) = (it.slot.pick(["1", "2"]), or_dash(it.port.as_ref()));
-        [&node.name, slot, &port, &it.version, role, first_line(&it.condition)]
+fn instances_table(view: &RolloutView) -> String {
+    let row = |node: &RolloutNode, (role, instance): (&str, &InstanceView)| {
+        let (slot, port) = (instance.slot.pick(["1", "2"]), or_dash(instance.port.as_ref()));
+        [&node.name, slot, &port, &instance.version, role, first_line(&instance.condition)]
             .map(str::to_owned)
             .to_vec()
     };

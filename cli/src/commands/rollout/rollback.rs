@@ -9,16 +9,16 @@ use baton_api::view::{PastRolloutView, RolloutState, RolloutView};
 use baton_base::id::GroupName;
 use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 
-use super::{confirm, latest, order, past};
+use super::{latest_rollout, past_rollouts, print_accepted, submit_operation};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
-use crate::provision::settings::view_of;
-use crate::terminal::output::tell_line;
+use crate::provision::settings::fetch_group;
+use crate::terminal::output::eprint_line;
 use crate::views::rollout::follow;
 
 /// Time for which a rollback waits for its plan. Users may suffer meanwhile.
-const PLANNED_WITHIN: Duration = Duration::from_secs(3);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Return to the previous release, or to an older one.
 ///
@@ -52,17 +52,17 @@ pub struct Arguments {
     timeout: Duration,
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let Arguments { group, to, max_unavailable, allow_downtime, no_wait, timeout } = arguments;
-    shared.refuse_from_outside(&[
+    globals.reject_with_remote(&[
         ("--max-unavailable", max_unavailable.is_some()),
         ("--allow-downtime", allow_downtime),
     ])?;
-    let context = shared.context();
-    let group = group.resolve_own(&context.client).await?;
-    let last = latest(shared, &group).await?;
+    let context = globals.client_context();
+    let group = group.resolve_strict(&context.client).await?;
+    let last = latest_rollout(globals, &group).await?;
     if last.leader.is_none() {
-        tell_line(
+        eprint_line(
             "this server reaches no leader, and waits for one. If it is cut off, use another server",
         );
     }
@@ -72,39 +72,43 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
             return Ok(());
         }
         let limits = LimitsRequest { max_unavailable, allow_downtime, person: user_name() };
-        context.client.limit_rollback(&group, &limits).await.map(drop).map_err(|it| CommandError {
-            message: format!("the rollback keeps its present limits: {}", it.message),
-            ..it
+        context.client.limit_rollback(&group, &limits).await.map(drop).map_err(|error| {
+            CommandError {
+                message: format!("the rollback keeps its present limits: {}", error.message),
+                ..error
+            }
         })
     };
     // A leader with 0.5.0 says only that the group goes back.
-    let is_return = last.ordered_back || (last.goes_back && !last.back && last.previous.is_some());
-    let target = last.previous.as_ref().filter(|_| !is_return).unwrap_or(&last.version);
+    let is_rollback_rollout =
+        last.ordered_back || (last.goes_back && !last.back && last.previous.is_some());
+    let target = last.previous.as_ref().filter(|_| !is_rollback_rollout).unwrap_or(&last.version);
     let has_target = to.as_ref().is_none_or(|to| to == target);
     // Another order would turn the group toward the release that it is leaving.
-    let is_ordered = has_target && (is_return || (last.goes_back && (last.back || has_limits)));
+    let is_under_way =
+        has_target && (is_rollback_rollout || (last.goes_back && (last.back || has_limits)));
     // A catch-up changes no release, so the rollout before it is the one to take back.
-    if is_ordered || (to.is_none() && !last.over && !last.catches_up) {
-        if is_ordered {
-            shared.tell(|| format!("the {} is under way already", last.title()));
+    if is_under_way || (to.is_none() && !last.over && !last.catches_up) {
+        if is_under_way {
+            globals.print_progress(|| format!("the {} is under way already", last.title()));
         } else {
-            warn(shared, &group, last.previous.as_deref()).await;
-            order(shared, &group, RolloutOperation::Rollback).await?;
+            warn_about_side_effects(globals, &group, last.previous.as_deref()).await;
+            submit_operation(globals, &group, RolloutOperation::Rollback).await?;
         }
         set_limits().await?;
-        if no_wait && !is_return {
-            return confirm(shared, &group, RolloutOperation::Rollback).await;
+        if no_wait && !is_rollback_rollout {
+            return print_accepted(globals, &group, RolloutOperation::Rollback).await;
         }
         let under_way = Accepted { rollout: Some(last.id), ..Accepted::default() };
-        return match follow(&context, shared.output, &group, under_way, no_wait, timeout).await? {
+        return match follow(&context, globals.output, &group, under_way, no_wait, timeout).await? {
             // Here a rollback is the requested result, not a failure.
-            Exit::RolledBack if !is_return => Ok(Exit::Done),
+            Exit::RolledBack if !is_rollback_rollout => Ok(Exit::Done),
             other => Ok(other),
         };
     }
     if to.is_none()
         && last.phase == RolloutState::Aborted
-        && view_of(shared, &group).await.is_ok_and(|view| view.has_aborted_change())
+        && fetch_group(globals, &group).await.is_ok_and(|view| view.has_aborted_change())
     {
         return Err(CommandError::refused(format!(
             "the {} was aborted. To take it back: baton env undo -g {group}. For an earlier release, add --to VERSION",
@@ -113,9 +117,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     }
     let version = match to {
         Some(version) => version,
-        None => before(&last, &past(shared, &group).await?)?,
+        None => rollback_target(&last, &past_rollouts(globals, &group).await?)?,
     };
-    warn(shared, &group, Some(&version)).await;
+    warn_about_side_effects(globals, &group, Some(&version)).await;
     let started = baton_deploy::start_rollout(
         &context,
         group.clone(),
@@ -124,28 +128,32 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
         allow_downtime,
     )
     .await?;
-    shared.tell(|| format!("{group} goes back to {version}"));
+    globals.print_progress(|| format!("{group} goes back to {version}"));
     set_limits().await?;
-    follow(&context, shared.output, &group, started, no_wait, timeout).await
+    follow(&context, globals.output, &group, started, no_wait, timeout).await
 }
 
 /// Names the tasks that have run since a version, and the data that a restart discards. Without a plan, the order that follows says what is wrong.
-async fn warn(shared: &Shared, group: &GroupName, version: Option<&str>) {
-    let client = shared.client();
+async fn warn_about_side_effects(
+    globals: &GlobalOptions,
+    group: &GroupName,
+    version: Option<&str>,
+) {
+    let client = globals.client();
     let plan =
-        tokio::time::timeout(PLANNED_WITHIN, baton_deploy::plan::fetch(&client, group, version))
+        tokio::time::timeout(PLAN_TIMEOUT, baton_deploy::plan::fetch(&client, group, version))
             .await;
     if let Ok(Ok(plan)) = plan {
         plan.tasks_since
             .iter()
             .chain(&plan.lost_data)
-            .for_each(|text| tell_line(&format!("warning: {text}")));
+            .for_each(|text| eprint_line(&format!("warning: {text}")));
     }
 }
 
 /// Returns the version that was in service before a rollout that is over. A repeated rollback must not bring back the release from
 /// which the first one has saved the group.
-fn before(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, CommandError> {
+fn rollback_target(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, CommandError> {
     if let Some(version) = &last.returns_to {
         return Ok(version.clone());
     }
@@ -159,17 +167,17 @@ fn before(last: &RolloutView, past: &[PastRolloutView]) -> Result<String, Comman
             "{state}. To choose another version: baton rollback -g {group} --to VERSION"
         )));
     }
-    let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
+    let (group, current) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));
     // Only what came before the first rollout of the present version is further back. The group has fled from the later ones.
     let served =
         past.iter().rev().filter(|it| it.phase == Some(RolloutState::Done)).map(|it| &it.version);
-    let earlier = served.take_while(|it| *it != present).last();
+    let earlier = served.take_while(|it| *it != current).last();
     Err(CommandError::refused(match earlier {
         Some(earlier) => format!(
-            "{group} is back on {present} already. To go back further: baton rollback -g {group} --to {earlier}"
+            "{group} is back on {current} already. To go back further: baton rollback -g {group} --to {earlier}"
         ),
         None => format!(
-            "{group} has had no release before {present}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
+            "{group} has had no release before {current}. To choose one of baton release list: baton rollback -g {group} --to VERSION"
         ),
     }))
 }

@@ -12,16 +12,16 @@ use baton_base::level::Level;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use serde_json::json;
 
-use crate::laptop::relay::{self, Relay};
+use crate::laptop::relay::{self, RelayedCommand};
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::provision::lines::LineSource;
-use crate::provision::preparation::{self, Consent, Server};
-use crate::provision::settings::{await_joined, await_serving, view_among, warn_of_effects};
-use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::setup::Servers;
-use crate::ssh::{destination, without_user};
-use crate::terminal::output::{done, tell_line};
+use crate::provision::servers::{self, ProvisionOptions, ProvisionTarget};
+use crate::provision::settings::{await_joined, await_serving, find_group, warn_of_effects};
+use crate::provision::snippets::GroupSnippets;
+use crate::ssh::setup::SetupOptions;
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::ssh::{parse_destination, without_user};
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Add servers to a group, and wait until they serve.
 ///
@@ -36,15 +36,15 @@ use crate::terminal::output::{done, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Server of the mesh, or HOST or USER@HOST of a new one.
-    #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    #[arg(required = true, value_name = "HOST", value_delimiter = ',', value_parser = parse_destination)]
     hosts: Vec<String>,
     #[command(flatten)]
     group: GroupOption,
     /// Server of the group from which to copy an adopted service: its units, users, directories, files of variables and lines of node.toml.
-    #[arg(long, value_name = "SERVER", value_parser = destination, conflicts_with = "prepared")]
+    #[arg(long, value_name = "SERVER", value_parser = parse_destination, conflicts_with = "prepared")]
     like: Option<String>,
     #[command(flatten)]
-    consent: Consent,
+    consent: ProvisionOptions,
     /// Give the servers users although they lack the group's own lines, or the files of its other servers.
     #[arg(long)]
     as_is: bool,
@@ -61,16 +61,16 @@ pub struct Arguments {
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments { hosts, group, like, consent, as_is, separate_files, package, model_port }: Arguments,
 ) -> CommandResult {
-    let mesh = Mesh::of(shared)?;
+    let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
-    let group = &group.among(&status.groups)?;
-    let view = view_among(status.groups.clone(), group)?;
+    let group = &group.select(&status.groups)?;
+    let view = find_group(status.groups.clone(), group)?;
     let settings = view.settings.clone();
     let like = match like {
-        Some(server) => Some(preparation::model(shared, group, &server).await?),
+        Some(server) => Some(servers::fetch_model(globals, group, &server).await?),
         None => None,
     };
     let port =
@@ -100,53 +100,62 @@ pub async fn run(
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(CommandError::refused)?;
     let (role, mut agreement) =
-        (GroupRole { serves: true, ..GroupRole::default() }, consent.given.agreement(None));
+        (GroupRole { serves: true, ..GroupRole::default() }, consent.given.confirmation(None));
     let mut blueprint =
         GroupBlueprint { settings: settings.clone(), like, ..GroupBlueprint::default() };
     blueprint.settings.port = settings.port.or(port);
-    if consent.prepares() {
-        let source = LineSource { shared, mesh: &mesh, status: &status, group };
+    if consent.should_provision() {
+        let source = GroupSnippets { shared: globals, mesh: &mesh, status: &status, group };
         blueprint.snippets =
-            source.for_newcomers(&blueprint.snippet_targets(role), &agreement).await?;
+            source.for_new_servers(&blueprint.snippet_targets(role), &agreement).await?;
     }
     let request = blueprint.request(group, role);
-    let prepares = consent.prepares() && request.needs_provisioning();
-    let mut entered = if prepares {
-        preparation::members(shared, &mesh, group, &servers).await?
+    let needs_provisioning = consent.should_provision() && request.needs_provisioning();
+    let mut logged_in = if needs_provisioning {
+        servers::connect_members(globals, &mesh, group, &servers).await?
     } else {
         Vec::new()
     };
     if let Some(first) = new.first().cloned() {
-        let new = Servers::newcomers(shared, &mesh, new, package).await?;
-        if prepares {
-            let members = entered.iter().map(|server| (server.clone(), request.clone())).collect();
-            agreement.ask_first(members, (&new, std::slice::from_ref(&request)), None).await?;
+        let new = SetupOptions::connect_and_check(globals, &mesh, new, package).await?;
+        if needs_provisioning {
+            let members =
+                logged_in.iter().map(|server| (server.clone(), request.clone())).collect();
+            agreement
+                .confirm_in_advance(members, (&new, std::slice::from_ref(&request)), None)
+                .await?;
         }
-        let gives_key =
-            crate::provision::deployers::ask(shared, &mesh, &first, None, consent.given.yes).await;
+        let gives_key = crate::provision::deployers::confirm_new_key(
+            globals,
+            &mesh,
+            &first,
+            None,
+            consent.given.yes,
+        )
+        .await;
         let mut joined = Vec::new();
-        for (name, access) in new.add(shared, &mesh).await? {
+        for (name, access) in new.add(globals, &mesh).await? {
             let reloads = settings.servers.contains(name.as_str());
-            joined.push(Server { name: name.to_string(), access, reloads });
+            joined.push(ProvisionTarget { name: name.to_string(), access, needs_reload: reloads });
             servers.push(name);
         }
-        crate::provision::deployers::offer(shared, &mesh, &joined, gives_key).await?;
-        entered.extend(joined);
+        crate::provision::deployers::grant_key_or_hint(globals, &mesh, &joined, gives_key).await?;
+        logged_in.extend(joined);
     }
-    if prepares {
-        preparation::prepare(shared, entered, |_| request.clone(), agreement).await?;
+    if needs_provisioning {
+        servers::provision(globals, logged_in, |_| request.clone(), agreement).await?;
     }
-    if let Mesh::There(server) = &mesh {
+    if let MeshHandle::Ssh(server) = &mesh {
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
-        let words = ["server", "add", &names, "-g", group.as_str(), shared.output.option()]
+        let args = ["server", "add", &names, "-g", group.as_str(), globals.output.as_flag()]
             .map(str::to_owned);
         let switches = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
-        let words = words.into_iter().chain(switches.into_iter().flatten().map(str::to_owned));
-        return Relay::new(words.chain(port.map(|it| format!("--model-port={it}"))))
+        let args = args.into_iter().chain(switches.into_iter().flatten().map(str::to_owned));
+        return RelayedCommand::new(args.chain(port.map(|it| format!("--model-port={it}"))))
             .run(server)
             .await;
     }
-    check_needs(shared, group, &servers).await?;
+    check_requirements(globals, group, &servers).await?;
     let request = DefinitionRequest {
         servers: servers.clone(),
         port,
@@ -154,26 +163,32 @@ pub async fn run(
         person: user_name(),
         ..Default::default()
     };
-    shared.client().define_group(&group, &request).await?;
-    await_joined(shared, group, &servers).await?;
+    globals.client().define_group(&group, &request).await?;
+    await_joined(globals, group, &servers).await?;
     for server in servers.iter().filter(|_| as_is) {
-        shared.client().waive_parity(group, server, &AdminRequest { person: user_name() }).await?;
+        globals.client().waive_parity(group, server, &AdminRequest { person: user_name() }).await?;
     }
     if settings.behind.is_some() {
-        crate::provision::balancers::finish(shared, group, &[]).await?;
+        crate::provision::balancers::finish_setup(globals, group, &[]).await?;
     }
-    let words = await_serving(shared, group, &servers).await;
-    warn_of_effects(shared, group).await;
+    let message = await_serving(globals, group, &servers).await;
+    warn_of_effects(globals, group).await;
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
-    done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words?);
+    print_done(
+        globals.output,
+        json!({"group": group, "servers": servers, "changed": changed}),
+        &message?,
+    );
     Ok(Exit::Done)
 }
 
 /// Says that a further server would not have the files of the group's only one.
-async fn warn_of_local_data(mesh: &Mesh, group: &GroupName, holds_back: bool) {
+async fn warn_of_local_data(mesh: &MeshHandle, group: &GroupName, holds_back: bool) {
     // An older daemon has no answer. The end of the command then warns of the separate files.
-    let effects =
-        mesh.take::<SettingsEffects>(Step::Effects(group.clone())).await.unwrap_or_default();
+    let effects = mesh
+        .run_step::<SettingsEffects>(SetupStep::Effects(group.clone()))
+        .await
+        .unwrap_or_default();
     if effects.local_data.is_empty() {
         return;
     }
@@ -181,7 +196,7 @@ async fn warn_of_local_data(mesh: &Mesh, group: &GroupName, holds_back: bool) {
         true => "A new server gets no users until it shares that storage",
         false => "Users will miss these files on a new server, unless it shares that storage",
     };
-    tell_line(&format!(
+    eprint_line(&format!(
         "warning: the only server of {group} has files in {}, and baton copies them to no other server. {consequence}. If each \
          server is meant to have its own files, add --separate-files",
         effects.local_data.join(", ")
@@ -189,17 +204,20 @@ async fn warn_of_local_data(mesh: &Mesh, group: &GroupName, holds_back: bool) {
 }
 
 /// Refuses servers that lack what the group's release needs, before they count for the group.
-async fn check_needs(
-    shared: &Shared,
+async fn check_requirements(
+    globals: &GlobalOptions,
     group: &GroupName,
     servers: &[NodeName],
 ) -> Result<(), CommandError> {
     let request = RequirementsRequest { servers: servers.to_vec(), demands: None };
-    let lacking = shared.client().needs(&group, &request).await?;
-    lacking.doubts.iter().for_each(|it| shared.context().console.warn(&format!("warning: {it}")));
-    lacking.rejection_message().map_or(Ok(()), |why| {
+    let missing = globals.client().needs(&group, &request).await?;
+    missing
+        .doubts
+        .iter()
+        .for_each(|warning| globals.client_context().console.warn(&format!("warning: {warning}")));
+    missing.rejection_message().map_or(Ok(()), |reason| {
         Err(CommandError::refused(format!(
-            "{why}\nNo server was added to {group}. Then repeat this command"
+            "{reason}\nNo server was added to {group}. Then repeat this command"
         )))
     })
 }

@@ -2,8 +2,8 @@
 
 mod add;
 mod prepare;
+mod prepare_from_file;
 mod replace;
-mod roles;
 
 use baton_api::client::ApiClient;
 use baton_api::context::user_name;
@@ -16,10 +16,12 @@ use baton_provision::admission::token;
 use baton_rollout::coordinator::singleton::Placement;
 use serde_json::json;
 
+use crate::options::global::GlobalOptions;
 use crate::options::group::GroupOption;
-use crate::options::shared::Shared;
-use crate::terminal::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
-use crate::views::data::left_on;
+use crate::terminal::output::{
+    joined_or_dash, or_dash, print_done, short_id, show, table, yes_or_no,
+};
+use crate::views::leftover_data::warning;
 
 /// List the servers of the mesh, or add, replace, remove or quarantine one.
 ///
@@ -27,11 +29,11 @@ use crate::views::data::left_on;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<ServerSubcommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ServerSubcommand {
     /// List the servers.
     List,
     /// Show one server.
@@ -94,36 +96,36 @@ pub enum Command {
 }
 
 /// Lists the members, or changes one.
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let client = shared.client();
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let client = globals.client();
     match arguments.command {
-        Some(Command::Show { node }) => {
+        Some(ServerSubcommand::Show { node }) => {
             let found = client.nodes().await?.into_iter().find(|it| it.name == node.as_str());
             let unknown = || {
                 CommandError::refused(format!(
                     "there is no server {node}; to list them: baton server list"
                 ))
             };
-            show(shared.output, &found.ok_or_else(unknown)?, |it| {
-                in_rows(std::slice::from_ref(it))
+            show(globals.output, &found.ok_or_else(unknown)?, |view| {
+                servers_table(std::slice::from_ref(view))
             });
         }
-        None | Some(Command::List) => {
+        None | Some(ServerSubcommand::List) => {
             let nodes = client.nodes().await?;
-            show(shared.output, &nodes, |nodes| in_rows(nodes));
+            show(globals.output, &nodes, |nodes| servers_table(nodes));
         }
-        Some(Command::Remove { node, keep_token: true }) => {
-            let (places, data) = data_on(&client, &node).await;
+        Some(ServerSubcommand::Remove { node, keep_token: true }) => {
+            let (paths, data) = user_data_on(&client, &node).await;
             client.dismiss_node(&node, &AdminRequest { person: user_name() }).await?;
-            let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": places});
-            done(
-                shared.output,
+            let result = json!({"removed": node, "waits_for_quorum": false, "token_withdrawn": false, "data": paths});
+            print_done(
+                globals.output,
                 result,
                 &format!("removed {node}; its join token stays valid{data}"),
             );
         }
-        Some(Command::Remove { node, keep_token: false }) => {
-            let (places, data) = data_on(&client, &node).await;
+        Some(ServerSubcommand::Remove { node, keep_token: false }) => {
+            let (paths, data) = user_data_on(&client, &node).await;
             let waits = remove(&client, &node).await?;
             let text = match waits {
                 false => format!(
@@ -134,26 +136,30 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
                      removal once it has one. Start the silent voters. Only if they are lost for good: baton recover"
                 ),
             };
-            done(
-                shared.output,
-                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true, "data": places}),
+            print_done(
+                globals.output,
+                json!({"removed": node, "waits_for_quorum": waits, "token_withdrawn": true, "data": paths}),
                 &(text + &data),
             );
         }
-        Some(Command::Add(arguments)) => return add::run(shared, arguments).await,
-        Some(Command::Prepare(arguments)) => return prepare::run(shared, arguments).await,
-        Some(Command::Replace(arguments)) => return replace::run(shared, arguments).await,
-        Some(Command::Off { node }) => {
+        Some(ServerSubcommand::Add(arguments)) => return add::run(globals, arguments).await,
+        Some(ServerSubcommand::Prepare(arguments)) => {
+            return prepare::run(globals, arguments).await;
+        }
+        Some(ServerSubcommand::Replace(arguments)) => {
+            return replace::run(globals, arguments).await;
+        }
+        Some(ServerSubcommand::Off { node }) => {
             let status = client.status().await?;
-            let mut seats = status.groups.iter().filter_map(|group| group.once.as_ref());
-            let has_seat = seats.any(|once| {
+            let mut leases = status.groups.iter().filter_map(|group| group.once.as_ref());
+            let holds_lease = leases.any(|once| {
                 once.placement == Placement::Stranded
                     && once.server.as_deref() == Some(node.as_str())
             });
             let balances =
                 status.groups.iter().any(|group| group.watchers.contains(&node.to_string()));
             // Its node would take the word back within a second.
-            if !has_seat
+            if !holds_lease
                 && status.silent.is_some_and(|it| !it.contains(&node.to_string()))
                 && client.nodes().await?.iter().any(|it| it.name == node.as_str())
             {
@@ -162,17 +168,18 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
                 )));
             }
             client.balancer_off(&node, &AdminRequest { person: user_name() }).await?;
-            let words = format!(
+            let balancer_message = format!(
                 "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
             );
-            let moved = has_seat
+            let moved = holds_lease
                 .then(|| format!("the workers with once move from {node} to another server"));
-            let words =
-                Vec::from_iter(moved.into_iter().chain((balances || !has_seat).then_some(words)))
-                    .join("\n");
-            done(shared.output, json!({"node": node, "off": true}), &words);
+            let message = Vec::from_iter(
+                moved.into_iter().chain((balances || !holds_lease).then_some(balancer_message)),
+            )
+            .join("\n");
+            print_done(globals.output, json!({"node": node, "off": true}), &message);
         }
-        Some(Command::Allow { node, groups, balancers }) => {
+        Some(ServerSubcommand::Allow { node, groups, balancers }) => {
             let rights = ServerRights {
                 groups: token::scope_of(&groups),
                 balancers: token::scope_of(&balancers),
@@ -180,15 +187,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
             let text = format!("{node} may also take part in {rights}");
             let request = RightsRequest { rights, person: user_name() };
             client.extend_rights(&node, &request).await?;
-            done(shared.output, json!({"node": node}), &text);
+            print_done(globals.output, json!({"node": node}), &text);
         }
-        Some(Command::Quarantine { node, group, end }) => {
-            let group = group.resolve(&shared.client()).await?;
+        Some(ServerSubcommand::Quarantine { node, group, end }) => {
+            let group = group.resolve(&globals.client()).await?;
             let request = QuarantineRequest { group: group.clone(), on: !end, person: user_name() };
             client.quarantine(&node, &request).await?;
             let word = if end { "counts again in" } else { "is out of the count of" };
-            let told = json!({"node": node, "group": group, "quarantined": !end});
-            done(shared.output, told, &format!("{node} {word} {group}"));
+            let result = json!({"node": node, "group": group, "quarantined": !end});
+            print_done(globals.output, result, &format!("{node} {word} {group}"));
         }
     }
     Ok(Exit::Done)
@@ -196,9 +203,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
 
 /// Returns the places of a server that hold data of users, and the lines that name them. Nothing here may hold up a removal, which says
 /// itself what is wrong.
-async fn data_on(client: &ApiClient, node: &NodeName) -> (Vec<String>, String) {
+async fn user_data_on(client: &ApiClient, node: &NodeName) -> (Vec<String>, String) {
     let data = client.server_data(node).await.unwrap_or_default();
-    let lines = left_on(node.as_str(), &data).unwrap_or_default();
+    let lines = warning(node.as_str(), &data).unwrap_or_default();
     (data.places, lines)
 }
 
@@ -209,15 +216,15 @@ async fn remove(client: &ApiClient, node: &NodeName) -> Result<bool, CommandErro
     Ok(accepted.waits_for_quorum)
 }
 
-fn in_rows(nodes: &[NodeView]) -> String {
+fn servers_table(nodes: &[NodeView]) -> String {
     let row = |node: &NodeView| {
         vec![
             node.name.clone(),
             node.role.to_string(),
             joined_or_dash(&node.groups),
             or_dash(node.zone.as_ref()),
-            yes(node.votes),
-            yes(node.connected),
+            yes_or_no(node.votes),
+            yes_or_no(node.connected),
             joined_or_dash(&node.quarantined_in),
             node.addresses.join(" "),
             short_id(&node.id),

@@ -11,14 +11,14 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::definition::GroupKind;
 use serde_json::json;
 
-use crate::options::behind::BehindOptions;
-use crate::options::domain::{DomainOptions, Merge};
-use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Server, Yes};
+use crate::options::domain::{DomainMerge, DomainOptions};
+use crate::options::external_balancer::ExternalBalancerOptions;
+use crate::options::global::GlobalOptions;
 use crate::provision::removal;
-use crate::provision::settings::view_of;
-use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::{done, is_affirmed, tell_line};
+use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
+use crate::provision::settings::fetch_group;
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::terminal::output::{confirm_explicitly, eprint_line, print_done};
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
 ///
@@ -44,7 +44,7 @@ pub struct Arguments {
     #[arg(long, requires = "file")]
     keep_config: bool,
     /// Kind of the group [default: the one that the mesh has].
-    #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
+    #[arg(long, ignore_case = true, value_parser = servers::kind_parser())]
     kind: Option<GroupKind>,
     /// Port at which nginx serves a site [default: the one that the mesh has].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
@@ -52,16 +52,16 @@ pub struct Arguments {
     #[command(flatten)]
     site: DomainOptions,
     #[command(flatten)]
-    outer: BehindOptions,
+    outer: ExternalBalancerOptions,
     #[command(flatten)]
-    consent: Yes,
+    consent: ConfirmOptions,
     /// Delete what baton has made here for a removed group, or for a role that this server has lost, and list what stays.
     #[arg(long, conflicts_with_all = ["kind", "port", "domains", "lines"])]
     undo: bool,
 }
 
 pub async fn run(
-    shared: &Shared,
+    globals: &GlobalOptions,
     Arguments {
         group,
         file,
@@ -83,7 +83,7 @@ pub async fn run(
     }
     let Some(group) = group else {
         let document = crate::options::document::read(&file.unwrap_or_default())?;
-        return super::roles::ForDocument {
+        return super::prepare_from_file::PrepareFromFile {
             document,
             site,
             consent,
@@ -91,77 +91,80 @@ pub async fn run(
             keep_config,
             dry_run,
         }
-        .run(shared)
+        .run(globals)
         .await;
     };
     if undo {
-        let doubt = match shared.data_dir.join("mesh").exists() {
-            true => shared
+        let warning = match globals.data_dir.join("mesh").exists() {
+            true => globals
                 .client()
                 .status()
                 .await
-                .is_ok_and(|status| removal::balances_unnamed(&status, &group))
+                .is_ok_and(|status| removal::is_unlisted_balancer(&status, &group))
                 .then(|| format!("the balancer on this server still sends users to {group}")),
             false => Some(format!(
                 "this server is in no mesh, so baton cannot tell whether it still serves {group}"
             )),
         };
-        if let Some(doubt) = doubt
+        if let Some(warning) = warning
             && !consent.yes
-            && !is_affirmed(&format!("{doubt}. Delete its sites?"))
+            && !confirm_explicitly(&format!("{warning}. Delete its sites?"))
         {
-            return Err(CommandError::refused(format!("{doubt}. To delete its sites, add --yes")));
+            return Err(CommandError::refused(format!(
+                "{warning}. To delete its sites, add --yes"
+            )));
         }
-        let kept = removal::undo_here(shared, &group, Default::default()).await?;
-        done(
-            shared.output,
+        let kept = removal::undo_local(globals, &group, Default::default()).await?;
+        print_done(
+            globals.output,
             json!({"group": group, "kept": kept}),
-            &removal::in_words("this server", &kept),
+            &removal::describe_kept("this server", &kept),
         );
         return Ok(Exit::Done);
     }
-    let (mut known, mut role) = match kind {
+    let (mut settings, mut role) = match kind {
         Some(kind) if port.is_some() || !kind.is_site() => Default::default(),
-        None if site.are_given() || outer.are_given() => Default::default(),
-        _ => from_mesh(shared, &group).await?,
+        None if site.is_any_set() || outer.is_any_set() => Default::default(),
+        _ => query_settings_and_role(globals, &group).await?,
     };
-    let own = site.files.lines.read()?;
-    let lines = match own.clone() {
-        None if !known.lines.is_empty() => {
-            let stored: Option<_> =
-                Mesh::Here(shared.clone()).take(Step::StoredLines(group.clone())).await?;
+    let given_snippets = site.files.lines.read()?;
+    let snippets = match given_snippets.clone() {
+        None if !settings.lines.is_empty() => {
+            let stored: Option<_> = MeshHandle::Local(globals.clone())
+                .run_step(SetupStep::StoredLines(group.clone()))
+                .await?;
             if stored.is_none() {
-                tell_line(&format!(
+                eprint_line(&format!(
                     "warning: this server cannot read the own lines of {group} before it is in the group. Add --lines, or repeat this command then"
                 ));
             }
             stored
         }
-        own => own,
+        given => given,
     };
     let (granted, behind) = SiteGrant::load(&group)
         .map_err(CommandError::error)?
         .map(|it| (it.domains, it.behind))
         .unwrap_or_default();
-    let outer = match outer.are_given() {
-        true if site.are_given() => {
+    let outer = match outer.is_any_set() {
+        true if site.is_any_set() => {
             return Err(CommandError::refused(
                 "a server has either --domain or --behind for a group",
             ));
         }
-        true => Some(outer.applied_to(behind.as_ref())?),
+        true => Some(outer.apply_to(behind.as_ref())?),
         false => None,
     };
-    let domains = site.applied_to(&granted, Merge::Replace)?;
+    let domains = site.apply_to(&granted, DomainMerge::Replace)?;
     role.serves |= kind.is_some() || outer.is_some();
     role.has_domains |= domains.is_some();
-    (known.port, known.kind) = (port.or(known.port), kind.or(known.kind));
-    (known.domains, known.behind) =
-        (domains.unwrap_or(known.domains), outer.clone().unwrap_or(known.behind));
+    (settings.port, settings.kind) = (port.or(settings.port), kind.or(settings.kind));
+    (settings.domains, settings.behind) =
+        (domains.unwrap_or(settings.domains), outer.clone().unwrap_or(settings.behind));
     let mut request = GroupBlueprint {
-        settings: known,
-        snippets: lines,
-        certificate: site.bundle()?,
+        settings,
+        snippets,
+        certificate: site.read_certificate()?,
         ..GroupBlueprint::default()
     }
     .request(&group, role);
@@ -172,20 +175,20 @@ pub async fn run(
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         )));
     }
-    let here = Server {
+    let here = ProvisionTarget {
         name: "this server".to_owned(),
-        access: Mesh::Here(shared.clone()),
-        reloads: true,
+        access: MeshHandle::Local(globals.clone()),
+        needs_reload: true,
     };
-    let changed = preparation::prepare(
-        shared,
+    let changed = servers::provision(
+        globals,
         vec![here],
         |_| request.clone(),
-        consent.agreement(own.as_ref()),
+        consent.confirmation(given_snippets.as_ref()),
     )
     .await?;
-    done(
-        shared.output,
+    print_done(
+        globals.output,
         json!({"group": group, "changed": changed}),
         &format!(
             "this server can {} {group}",
@@ -200,25 +203,23 @@ pub async fn run(
 }
 
 /// Returns the group's definition, and the role of this server. One that has none yet is to run the service.
-async fn from_mesh(
-    shared: &Shared,
+async fn query_settings_and_role(
+    globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<(SettingsView, GroupRole), CommandError> {
-    let (settings, client) = (view_of(shared, group).await?.settings, shared.client());
-    let own = client.status().await?.node.unwrap_or_default();
-    let is_member = client
-        .nodes()
-        .await?
-        .iter()
-        .any(|node| node.name == own && node.groups.iter().any(|name| name == group.as_str()));
-    let has_domains = settings.balancers.contains(&own) && settings.has_balancer_site();
-    let serves = is_member || settings.servers.contains(&own) || !has_domains;
+    let (settings, client) = (fetch_group(globals, group).await?.settings, globals.client());
+    let local_name = client.status().await?.node.unwrap_or_default();
+    let is_member = client.nodes().await?.iter().any(|node| {
+        node.name == local_name && node.groups.iter().any(|name| name == group.as_str())
+    });
+    let has_domains = settings.balancers.contains(&local_name) && settings.has_balancer_site();
+    let serves = is_member || settings.servers.contains(&local_name) || !has_domains;
     if let Some(kind) = settings.kind.filter(|_| !serves) {
-        tell_line(&format!(
+        eprint_line(&format!(
             "note: this server is a balancer of {group}. If it is to run the service, too, add --kind {}",
             kind.name()
         ));
     }
-    let builds = settings.builder == Some(own);
+    let builds = settings.builder == Some(local_name);
     Ok((settings, GroupRole { serves, has_domains, builds }))
 }

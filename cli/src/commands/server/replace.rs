@@ -15,16 +15,16 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::laptop::relay;
-use crate::options::domain::certificate_among;
-use crate::options::shared::Shared;
-use crate::provision::lines::LineSource;
-use crate::provision::preparation::{self, Agreement, Server, Yes};
-use crate::provision::succession::{Succession, make_room, open_permit};
-use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::setup::Servers;
+use crate::options::domain::fetch_certificate;
+use crate::options::global::GlobalOptions;
+use crate::provision::replacement::{RoleAssignment, open_permit_hint, remove_dead_server};
+use crate::provision::servers::{self, ConfirmOptions, ProvisionConfirmation, ProvisionTarget};
+use crate::provision::snippets::GroupSnippets;
+use crate::ssh::setup::SetupOptions;
 use crate::ssh::setup::server::replace_key;
-use crate::ssh::{destination, without_user};
-use crate::terminal::output::{done, printable, show, tell_line};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::ssh::{parse_destination, without_user};
+use crate::terminal::output::{eprint_line, print_done, printable, show};
 
 /// Replace a dead server by a new machine, which gets its groups, its work as a balancer, and its sites.
 ///
@@ -39,13 +39,13 @@ use crate::terminal::output::{done, printable, show, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Dead server to replace, or USER@SERVER if the new machine has the same name.
-    #[arg(value_name = "SERVER", value_parser = destination)]
+    #[arg(value_name = "SERVER", value_parser = parse_destination)]
     node: String,
     /// HOST or USER@HOST of a new machine with another name.
-    #[arg(value_name = "HOST", value_parser = destination)]
+    #[arg(value_name = "HOST", value_parser = parse_destination)]
     machine: Option<String>,
     #[command(flatten)]
-    consent: Yes,
+    consent: ConfirmOptions,
     /// File to install there instead of this binary: a .deb, an .rpm, a .tar.gz, or a directory with them.
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
@@ -58,36 +58,40 @@ impl Arguments {
     }
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
     let name = without_user(&arguments.node).parse().map_err(CommandError::refused)?;
     match arguments.names_machine() {
-        true => by_ssh(shared, &name, arguments).await?,
-        false => by_token(shared, &name).await?,
+        true => replace_over_ssh(globals, &name, arguments).await?,
+        false => replace_with_token(globals, &name).await?,
     }
     Ok(Exit::Done)
 }
 
-async fn by_ssh(
-    shared: &Shared,
+async fn replace_over_ssh(
+    globals: &GlobalOptions,
     name: &NodeName,
     Arguments { node, machine, consent, package }: Arguments,
 ) -> Result<(), CommandError> {
-    let (mesh, host) = (Mesh::of(shared)?, machine.unwrap_or(node));
+    let (mesh, host) = (MeshHandle::connect(globals)?, machine.unwrap_or(node));
     let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
-    let present = nodes.iter().find(|it| it.name == name.as_str());
-    let roles = mesh.take::<ServerRoles>(Step::Roles(name.clone())).await;
-    let roles = roles.map_err(|failed| match present.map(|it| check_dead(&status, it)) {
+    let existing = nodes.iter().find(|it| it.name == name.as_str());
+    let roles = mesh.run_step::<ServerRoles>(SetupStep::Roles(name.clone())).await;
+    let roles = roles.map_err(|failed| match existing.map(|it| check_dead(&status, it)) {
         Some(Err(alive)) => alive,
         None if !name.as_str().starts_with(|it: char| it.is_ascii_alphabetic()) || name.as_str().contains('.') => {
             CommandError::refused(format!("name the dead server first, as baton server list has it: baton server replace SERVER {host}"))
         }
         _ => failed,
     })?;
-    let new =
-        Servers::enter(shared, &mesh, Servers::of_role(host.clone(), roles.role, package)).await?;
+    let new = SetupOptions::connect_to_admit(
+        globals,
+        &mesh,
+        SetupOptions::for_host(host.clone(), roles.role, package),
+    )
+    .await?;
     let mut lines = Vec::new();
     // If the name is that of the new machine, an earlier attempt has got this far.
-    let is_repeated = match (present, new.member_id(&mesh).await?) {
+    let is_repeated = match (existing, new.member_id(&mesh).await?) {
         (Some(old), Some(id)) if old.id == id && !old.connected => {
             return Err(CommandError::refused(format!(
                 "{host} is the old {name}, whose baton runs again now; nothing was changed. If it stays silent: baton doctor"
@@ -96,55 +100,62 @@ async fn by_ssh(
         (Some(old), id) => id.as_ref() == Some(&old.id),
         (None, _) => true,
     };
-    let old = present.filter(|_| !is_repeated);
+    let old = existing.filter(|_| !is_repeated);
     old.map_or(Ok(()), |old| check_dead(&status, old))?;
-    let (mut groups, mut agreement, yes) = (Vec::new(), consent.agreement(None), consent.yes);
+    let (mut groups, mut agreement, yes) = (Vec::new(), consent.confirmation(None), consent.yes);
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
-        let source = LineSource { shared, mesh: &mesh, status: &status, group: &group };
-        let request = request(source, &Succession::of(&roles, &group, name), &agreement).await?;
+        let source = GroupSnippets { shared: globals, mesh: &mesh, status: &status, group: &group };
+        let request =
+            provisioning_request(source, &RoleAssignment::new(&roles, &group, name), &agreement)
+                .await?;
         groups.push((group, request));
     }
     let requests = Vec::from_iter(groups.iter().filter_map(|(_, request)| request.clone()));
-    agreement.ask_first(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
+    agreement.confirm_in_advance(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
     let lacks_key = roles.role == MemberRole::Member
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
     let dead = old.map(|_| name.as_str());
-    let gives_key =
-        lacks_key && crate::provision::deployers::ask(shared, &mesh, &host, dead, yes).await;
+    let gives_key = lacks_key
+        && crate::provision::deployers::confirm_new_key(globals, &mesh, &host, dead, yes).await;
     if old.is_some() {
-        let permit: Option<String> = mesh.take(Step::MakeRoom(name.clone())).await?;
-        shared.tell(|| format!("the old {name} is out of the mesh"));
-        lines.extend(permit.map(|it| open_permit(name, &it)));
+        let permit: Option<String> = mesh.run_step(SetupStep::MakeRoom(name.clone())).await?;
+        globals.print_progress(|| format!("the old {name} is out of the mesh"));
+        lines.extend(permit.map(|it| open_permit_hint(name, &it)));
     }
-    let added = new.with_keys(roles.key.is_none()).add(shared, &mesh).await?.pop();
+    let added = new.with_keys(roles.key.is_none()).add(globals, &mesh).await?.pop();
     let (successor, access) =
         added.ok_or_else(|| CommandError::error(format!("{host} has not joined the mesh")))?;
-    if let (Some(rights), Mesh::There(server)) = (&roles.key, &access) {
-        if access.take::<Option<serde_json::Value>>(Step::OwnKey).await?.is_none() {
+    if let (Some(rights), MeshHandle::Ssh(server)) = (&roles.key, &access) {
+        if access.run_step::<Option<serde_json::Value>>(SetupStep::OwnKey).await?.is_none() {
             replace_key(&mesh, server, rights.clone()).await?;
         }
         lines.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
     }
-    if let Some(laptop) = shared.laptop.as_ref().filter(|_| successor != *name) {
-        laptop.note(|project| project.forget(name.as_str()))?;
+    if let Some(laptop) = globals.laptop.as_ref().filter(|_| successor != *name) {
+        laptop.update_project(|project| project.forget(name.as_str()))?;
     }
-    let server = Server { name: successor.to_string(), access, reloads: false };
-    crate::provision::deployers::offer(shared, &mesh, std::slice::from_ref(&server), gives_key)
-        .await?;
+    let server = ProvisionTarget { name: successor.to_string(), access, needs_reload: false };
+    crate::provision::deployers::grant_key_or_hint(
+        globals,
+        &mesh,
+        std::slice::from_ref(&server),
+        gives_key,
+    )
+    .await?;
     if let Some(setup) = old.and(status.local_setups.get(name.as_str())) {
         // A later step may fail, and the mesh forgets this with the old server.
-        lost_setup(&mesh, (name, &successor), setup)
+        lost_setup_warnings(&mesh, (name, &successor), setup)
             .await
             .iter()
-            .for_each(|line| tell_line(&printable(line)));
+            .for_each(|line| eprint_line(&printable(line)));
     }
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     for (group, request) in groups {
-        let succession = Succession::of(&roles, &group, &successor);
+        let succession = RoleAssignment::new(&roles, &group, &successor);
         match request {
             Some(request) => {
-                _ = preparation::prepare(
-                    shared,
+                _ = servers::provision(
+                    globals,
                     vec![server.clone()],
                     |_| request.clone(),
                     agreement.clone(),
@@ -152,26 +163,26 @@ async fn by_ssh(
                 .await?
             }
             None => {
-                lines.push(by_hand(&group, &succession));
+                lines.push(manual_step_hint(&group, &succession));
                 continue;
             }
         }
-        told.extend(mesh.take::<Vec<String>>(Step::Succeed(succession)).await?);
+        messages.extend(mesh.run_step::<Vec<String>>(SetupStep::Succeed(succession)).await?);
     }
-    told.push(format!("{successor} has replaced the old {name}"));
-    done(
-        shared.output,
+    messages.push(format!("{successor} has replaced the old {name}"));
+    print_done(
+        globals.output,
         json!({"replaced": name, "server": successor, "roles": roles}),
-        &[told, lines].concat().join("\n"),
+        &[messages, lines].concat().join("\n"),
     );
     Ok(())
 }
 
 /// Returns what the new machine needs for a group; `None` if only the files of its servers describe that group.
-async fn request(
-    source: LineSource<'_>,
-    old: &Succession,
-    agreement: &Agreement,
+async fn provisioning_request(
+    source: GroupSnippets<'_>,
+    old: &RoleAssignment,
+    agreement: &ProvisionConfirmation,
 ) -> Result<Option<ProvisionRequest>, CommandError> {
     let Some(view) = source.status.group(&old.group).filter(|view| view.settings.defined) else {
         return Ok(None);
@@ -185,31 +196,32 @@ async fn request(
     let others = settings.balancers.iter().filter(|name| {
         *name != old.server.as_str() && role.has_domains && settings.domains.has_own_certificate
     });
-    let certificate = certificate_among(source.shared, &old.group, others).await;
+    let certificate = fetch_certificate(source.shared, &old.group, others).await;
     let mut blueprint = GroupBlueprint { settings, certificate, ..GroupBlueprint::default() };
-    blueprint.snippets = source.for_newcomers(&blueprint.snippet_targets(role), agreement).await?;
+    blueprint.snippets =
+        source.for_new_servers(&blueprint.snippet_targets(role), agreement).await?;
     Ok(Some(blueprint.request(&old.group, role)))
 }
 
 /// Names the followers and notifications of the old server. Their tokens and addresses were only on its disk.
-async fn lost_setup(
-    mesh: &Mesh,
+async fn lost_setup_warnings(
+    mesh: &MeshHandle,
     (old, new): (&NodeName, &NodeName),
     setup: &LocalSetup,
 ) -> Vec<String> {
     let with_key = mesh
-        .take::<Deployers>(Step::Deployers)
+        .run_step::<Deployers>(SetupStep::Deployers)
         .await
         .map(|deployers| deployers.with_key)
         .unwrap_or_default();
     let deployer =
         with_key.get(new.as_str()).or(with_key.first()).map_or(new.as_str(), String::as_str);
-    let follows = setup.follows.iter().map(|(group, words)| {
-        let fix = Fix::follow(group, words.first().map_or("SOURCE", String::as_str))
-            .with_options(words.iter().skip(1).cloned());
+    let follows = setup.follows.iter().map(|(group, args)| {
+        let fix = Fix::follow(group, args.first().map_or("SOURCE", String::as_str))
+            .with_options(args.iter().skip(1).cloned());
         format!(
             "warning: the old {old} has deployed each push to {group}; {}",
-            fix.on(deployer).hint("to go on").to_text(relay::reader())
+            fix.on(deployer).hint("to go on").to_text(relay::shell_context())
         )
     });
     let notifications = setup.notifications.iter().map(|name| {
@@ -218,7 +230,10 @@ async fn lost_setup(
     follows.chain(notifications).collect()
 }
 
-fn by_hand(group: &GroupName, Succession { server, serves, .. }: &Succession) -> String {
+fn manual_step_hint(
+    group: &GroupName,
+    RoleAssignment { server, serves, .. }: &RoleAssignment,
+) -> String {
     match serves {
         true => format!(
             "only the node.toml of each server describes {group}. To copy it: baton server add {server} -g {group} --like SERVER"
@@ -230,7 +245,7 @@ fn by_hand(group: &GroupName, Succession { server, serves, .. }: &Succession) ->
 }
 
 #[derive(Serialize)]
-struct Replaced {
+struct ReplaceResult {
     replaced: NodeName,
     /// Absent if this node does not hold the mesh's key.
     token: Option<String>,
@@ -239,23 +254,23 @@ struct Replaced {
 }
 
 /// Removes a dead server, and prints a token for a machine that a person sets up by hand.
-async fn by_token(shared: &Shared, name: &NodeName) -> Result<(), CommandError> {
-    let client = shared.client();
+async fn replace_with_token(globals: &GlobalOptions, name: &NodeName) -> Result<(), CommandError> {
+    let client = globals.client();
     let status = client.status().await?;
     let nodes = client.nodes().await?;
     let node = nodes.iter().find(|node| node.name == name.as_str());
     let node = node.ok_or_else(|| CommandError::refused(format!("there is no node {name}")))?;
     check_dead(&status, node)?;
     // Issue the token before the removal, so that a failure here changes nothing.
-    let token = match token::can_issue(&shared.context()) {
+    let token = match token::can_issue(&globals.client_context()) {
         true => {
             let new = token::JoinTokenOptions::for_one(node.role, &node.rights);
-            Some(token::issue(&shared.context(), new).await?.to_string())
+            Some(token::issue(&globals.client_context(), new).await?.to_string())
         }
         false => None,
     };
-    let permit = make_room(shared, name).await?;
-    show(shared.output, &Replaced { replaced: name.clone(), token, permit }, next_steps);
+    let permit = remove_dead_server(globals, name).await?;
+    show(globals.output, &ReplaceResult { replaced: name.clone(), token, permit }, next_steps);
     Ok(())
 }
 
@@ -278,9 +293,9 @@ fn check_dead(status: &MeshStatus, node: &NodeView) -> Result<(), CommandError> 
     }
 }
 
-fn next_steps(it: &Replaced) -> String {
-    let name = &it.replaced;
-    let join = it.token.as_ref().map_or_else(
+fn next_steps(result: &ReplaceResult) -> String {
+    let name = &result.replaced;
+    let join = result.token.as_ref().map_or_else(
         || {
             format!(
                 "baton join\nIt needs a token, and this server cannot make one. Run baton token on the server that founded the mesh. \
@@ -289,7 +304,8 @@ fn next_steps(it: &Replaced) -> String {
         },
         |token| format!("baton join, with this token:\n{token}"),
     );
-    let permit = it.permit.as_ref().map(|permit| format!("\n{}", open_permit(name, permit)));
+    let permit =
+        result.permit.as_ref().map(|permit| format!("\n{}", open_permit_hint(name, permit)));
     format!(
         "the old {name} is out of the mesh\non the new machine, with name = \"{name}\" in its config: {join}{}\n\
          A signing key of the old {name} is still valid. If others may have its disk, read: baton key remove --help\n\

@@ -15,17 +15,17 @@ use baton_api::view::{Overview, RolloutAction, RolloutView};
 use baton_rollout::cluster::command::RolloutOperation;
 use console::{Key, style};
 
-use crate::options::shared::Shared;
-use crate::terminal::output::{Format, in_one_line, show};
+use crate::options::global::GlobalOptions;
+use crate::terminal::output::{OutputFormat, show, single_line};
 use crate::terminal::signals::Signals;
 use terminal::Terminal;
 use views::View;
 
 /// Pause between two updates.
-const UPDATE_EVERY: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keys of the orders.
-const ORDER_KEYS: [(char, RolloutOperation); 5] = [
+const ACTION_KEYS: [(char, RolloutOperation); 5] = [
     ('p', RolloutOperation::Pause),
     ('r', RolloutOperation::Resume),
     ('n', RolloutOperation::Promote),
@@ -44,46 +44,48 @@ const ORDER_KEYS: [(char, RolloutOperation); 5] = [
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-fn for_reader(mut overview: Overview) -> Overview {
-    overview.status.render_problems(crate::laptop::relay::reader());
+fn with_worded_problems(mut overview: Overview) -> Overview {
+    overview.status.render_problems(crate::laptop::relay::shell_context());
     overview
 }
 
-pub async fn run(shared: &Shared) -> CommandResult {
-    let overview = for_reader(shared.client().overview().await?);
-    if shared.output == Format::Json || !Terminal::is_present() {
-        show(shared.output, &overview, |it| View::Overview.lines(it, None, 100).join("\n"));
+pub async fn run(globals: &GlobalOptions) -> CommandResult {
+    let overview = with_worded_problems(globals.client().overview().await?);
+    if globals.output == OutputFormat::Json || !Terminal::is_available() {
+        show(globals.output, &overview, |snapshot| {
+            View::Overview.render(snapshot, None, 100).join("\n")
+        });
         return Ok(Exit::Done);
     }
     let (mut signals, mut terminal) =
         (Signals::catch()?, Terminal::open().map_err(CommandError::error)?);
-    let mut top = Top::new(overview);
+    let mut top = TopState::new(overview);
     // In a task of its own, so that keys also work while the daemon does not answer.
-    let (tell, mut updates) = tokio::sync::mpsc::channel(1);
-    let client = shared.client();
+    let (sender, mut updates) = tokio::sync::mpsc::channel(1);
+    let client = globals.client();
     tokio::spawn(async move {
-        while tell.send(client.overview().await.map(for_reader)).await.is_ok() {
-            tokio::time::sleep(UPDATE_EVERY).await;
+        while sender.send(client.overview().await.map(with_worded_problems)).await.is_ok() {
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
     loop {
-        terminal.draw(&top.screen(terminal.size())).map_err(CommandError::error)?;
+        terminal.draw(&top.render(terminal.size())).map_err(CommandError::error)?;
         tokio::select! {
             Some(update) = updates.recv() => top.update(update),
             _ = signals.next() => return Ok(Exit::Done),
-            key = terminal.key() => match key {
+            key = terminal.next_key() => match key {
                 None | Some(Key::Char('q') | Key::CtrlC) => return Ok(Exit::Done),
-                Some(key) => top.press(shared, key).await,
+                Some(key) => top.handle_key(globals, key).await,
             },
         }
     }
 }
 
 /// State of the screen.
-struct Top {
+struct TopState {
     overview: Overview,
     /// Reason why the overview is old.
-    lost: Option<String>,
+    refresh_error: Option<String>,
     view: View,
     /// Name of the group that orders are for.
     group: Option<String>,
@@ -93,22 +95,29 @@ struct Top {
 
 /// Content of the last lines.
 enum Footer {
-    Keys,
-    Question { group: String, title: String, action: RolloutAction },
-    Answer(String),
+    KeyHelp,
+    Confirmation { group: String, title: String, action: RolloutAction },
+    Message(String),
 }
 
-impl Top {
+impl TopState {
     fn new(overview: Overview) -> Self {
         let groups = &overview.status.groups;
         let busy =
             groups.iter().find(|group| group.last_rollout.as_ref().is_some_and(|it| !it.over));
         let group = busy.or(groups.first()).map(|group| group.name.clone());
-        Self { overview, lost: None, view: View::Overview, group, scroll: 0, footer: Footer::Keys }
+        Self {
+            overview,
+            refresh_error: None,
+            view: View::Overview,
+            group,
+            scroll: 0,
+            footer: Footer::KeyHelp,
+        }
     }
 
     fn update(&mut self, update: Result<Overview, CommandError>) {
-        self.lost =
+        self.refresh_error =
             update.map(|overview| self.overview = overview).err().map(|failed| failed.message);
     }
 
@@ -117,56 +126,56 @@ impl Top {
         groups.find(|group| Some(&group.name) == self.group.as_ref())?.last_rollout.as_ref()
     }
 
-    async fn press(&mut self, shared: &Shared, key: Key) {
-        match (std::mem::replace(&mut self.footer, Footer::Keys), key) {
-            (Footer::Question { group, action, .. }, Key::Char('y')) => {
-                self.footer = Footer::Answer(give(shared, &group, action).await);
+    async fn handle_key(&mut self, globals: &GlobalOptions, key: Key) {
+        match (std::mem::replace(&mut self.footer, Footer::KeyHelp), key) {
+            (Footer::Confirmation { group, action, .. }, Key::Char('y')) => {
+                self.footer = Footer::Message(submit_action(globals, &group, action).await);
             }
-            (Footer::Question { .. }, _) => {}
+            (Footer::Confirmation { .. }, _) => {}
             (_, Key::ArrowUp | Key::Char('k')) => self.scroll = self.scroll.saturating_sub(1),
             (_, Key::ArrowDown | Key::Char('j')) => self.scroll += 1,
             (_, Key::PageUp) => self.scroll = self.scroll.saturating_sub(20),
             (_, Key::PageDown | Key::Char(' ')) => self.scroll += 20,
-            (_, Key::ArrowRight | Key::Tab) => self.choose_group(true),
-            (_, Key::ArrowLeft | Key::BackTab) => self.choose_group(false),
+            (_, Key::ArrowRight | Key::Tab) => self.select_next_group(true),
+            (_, Key::ArrowLeft | Key::BackTab) => self.select_next_group(false),
             (_, Key::Char(key)) => match View::ALL.into_iter().find(|(it, ..)| *it == key) {
                 Some((_, view, _)) => (self.view, self.scroll) = (view, 0),
-                None => self.footer = self.question(key).unwrap_or(Footer::Keys),
+                None => self.footer = self.confirmation_for(key).unwrap_or(Footer::KeyHelp),
             },
             _ => {}
         }
     }
 
-    fn choose_group(&mut self, is_forward: bool) {
+    fn select_next_group(&mut self, is_forward: bool) {
         let groups = &self.overview.status.groups;
-        let present = groups.iter().position(|group| Some(&group.name) == self.group.as_ref());
+        let current = groups.iter().position(|group| Some(&group.name) == self.group.as_ref());
         let step = if is_forward { 1 } else { groups.len().saturating_sub(1) };
-        let next = present.map_or(0, |present| (present + step) % groups.len());
+        let next = current.map_or(0, |current| (current + step) % groups.len());
         self.group = groups.get(next).map(|group| group.name.clone());
     }
 
-    fn question(&self, key: char) -> Option<Footer> {
+    fn confirmation_for(&self, key: char) -> Option<Footer> {
         let ((_, order), rollout) =
-            (ORDER_KEYS.into_iter().find(|(it, _)| *it == key)?, self.rollout()?);
+            (ACTION_KEYS.into_iter().find(|(it, _)| *it == key)?, self.rollout()?);
         let action = rollout.actions.iter().find(|action| action.order == order)?.clone();
-        Some(Footer::Question { group: rollout.group.clone(), title: rollout.title(), action })
+        Some(Footer::Confirmation { group: rollout.group.clone(), title: rollout.title(), action })
     }
 
     /// Returns the lines of a screen of this height and width.
-    fn screen(&mut self, (height, width): (usize, usize)) -> Vec<String> {
+    fn render(&mut self, (height, width): (usize, usize)) -> Vec<String> {
         let tab = |(key, view, name): (char, View, &str)| match view == self.view {
             true => style(format!(" {key} {name} ")).reverse().to_string(),
             false => format!(" {key} {name} "),
         };
-        let mesh = in_one_line(self.overview.status.mesh.as_deref().unwrap_or_default());
+        let mesh = single_line(self.overview.status.mesh.as_deref().unwrap_or_default());
         let mut lines = vec![format!("{} {}", style(mesh).bold(), View::ALL.map(tab).concat())];
-        if let Some(why) = &self.lost {
-            let text = views::wrap(&format!("This state is old: {why}"), width);
+        if let Some(error) = &self.refresh_error {
+            let text = views::wrap(&format!("This state is old: {error}"), width);
             lines.extend(text.into_iter().map(|line| style(line).red().bold().to_string()));
         }
         lines.push(String::new());
         let (body, footer) =
-            (self.view.lines(&self.overview, self.group.as_deref(), width), self.footer(width));
+            (self.view.render(&self.overview, self.group.as_deref(), width), self.footer(width));
         let room = height.saturating_sub(lines.len() + footer.len());
         self.scroll = self.scroll.min(body.len().saturating_sub(room));
         lines.extend(
@@ -178,23 +187,23 @@ impl Top {
 
     fn footer(&self, width: usize) -> Vec<String> {
         let text = match &self.footer {
-            Footer::Answer(text) => text.clone(),
-            Footer::Question { group, title, action } => {
+            Footer::Message(text) => text.clone(),
+            Footer::Confirmation { group, title, action } => {
                 format!(
                     "{} the {title} on {group}? {} Press y to confirm.",
                     action.label(),
                     action.effect
                 )
             }
-            Footer::Keys => {
+            Footer::KeyHelp => {
                 let actions = self.rollout().map(|it| it.actions.as_slice()).unwrap_or_default();
                 let key = |(key, order)| {
                     let action = actions.iter().find(|action| action.order == order)?;
                     Some(format!(", {key} {}", action.label().to_lowercase()))
                 };
-                let orders: String = ORDER_KEYS.into_iter().filter_map(key).collect();
+                let action_help: String = ACTION_KEYS.into_iter().filter_map(key).collect();
                 format!(
-                    "q quit, ↑↓ scroll, ←→ group {}{orders}",
+                    "q quit, ↑↓ scroll, ←→ group {}{action_help}",
                     self.group.as_deref().unwrap_or_default()
                 )
             }
@@ -207,10 +216,10 @@ impl Top {
 }
 
 /// Gives an order, and returns the answer in words.
-async fn give(shared: &Shared, group: &str, action: RolloutAction) -> String {
+async fn submit_action(globals: &GlobalOptions, group: &str, action: RolloutAction) -> String {
     let label = action.label();
     let request = ActionRequest { order: action.order, state: action.state, person: user_name() };
-    match shared.client().act(&group, &request).await {
+    match globals.client().act(&group, &request).await {
         Ok(_) => format!("{label}: the mesh has accepted your command for {group}."),
         Err(failed) => format!("{label}: {}", failed.message),
     }
@@ -219,17 +228,17 @@ async fn give(shared: &Shared, group: &str, action: RolloutAction) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::views::samples::two_servers;
+    use crate::views::fixtures::two_servers;
 
     #[test]
-    fn every_view_fits_any_terminal_and_a_service_cannot_control_it() {
-        let mut top = Top::new(two_servers());
+    fn every_view_fits_any_terminal_and_escapes_control_sequences() {
+        let mut top = TopState::new(two_servers());
         for (_, view, _) in View::ALL {
             for size in [(0, 0), (3, 10), (24, 80)] {
                 (top.view, top.scroll) = (view, 99);
-                assert!(!top.screen(size).concat().contains("\u{1b}[2J"));
+                assert!(!top.render(size).concat().contains("\u{1b}[2J"));
             }
-            assert_eq!(top.screen((24, 80)).len(), 24);
+            assert_eq!(top.render((24, 80)).len(), 24);
         }
     }
 }

@@ -7,35 +7,35 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
 /// Switches to the alternate screen without a cursor, and back.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l";
-const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 /// Terminal of this process, until the value is dropped.
 pub(super) struct Terminal {
     term: Term,
-    before: Termios,
+    original_mode: Termios,
     keys: mpsc::Receiver<Key>,
 }
 
 impl Terminal {
-    pub(super) fn is_present() -> bool {
+    pub(super) fn is_available() -> bool {
         io::stdin().is_terminal() && io::stdout().is_terminal()
     }
 
     pub(super) fn open() -> io::Result<Self> {
         let (term, before) = (Term::stdout(), tcgetattr(io::stdin())?);
-        let (reader, (tell, keys)) = (term.clone(), mpsc::channel(16));
+        let (reader, (sender, keys)) = (term.clone(), mpsc::channel(16));
         std::thread::spawn(move || {
             // After the last key, this thread must not put the terminal into raw mode again.
             while let Ok(key) = reader.read_key_raw() {
                 let is_last = matches!(key, Key::Char('q') | Key::CtrlC);
-                if tell.blocking_send(key).is_err() || is_last {
+                if sender.blocking_send(key).is_err() || is_last {
                     break;
                 }
             }
         });
-        term.write_str(ENTER)?;
-        Ok(Self { term, before, keys })
+        term.write_str(ENTER_ALTERNATE_SCREEN)?;
+        Ok(Self { term, original_mode: before, keys })
     }
 
     /// Returns the height and the width.
@@ -45,7 +45,7 @@ impl Terminal {
     }
 
     /// Waits for a key; `None` once the terminal is gone.
-    pub(super) async fn key(&mut self) -> Option<Key> {
+    pub(super) async fn next_key(&mut self) -> Option<Key> {
         self.keys.recv().await
     }
 
@@ -63,7 +63,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        let _ = self.term.write_str(LEAVE);
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+        let _ = self.term.write_str(LEAVE_ALTERNATE_SCREEN);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.original_mode);
     }
 }

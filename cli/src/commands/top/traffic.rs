@@ -15,7 +15,7 @@ const CELLS_MAX: usize = 24;
 const SPARKLINES_WIDTH: usize = 2 * CELLS_MAX + "  requests   failed ".len();
 
 /// Returns the traffic of the rollout under way, or else that of the last minute.
-pub(super) fn lines(group: &GroupView, width: usize) -> Vec<String> {
+pub(super) fn render(group: &GroupView, width: usize) -> Vec<String> {
     let under_way = group.last_rollout.as_ref().filter(|it| !it.over);
     let (versions, period) = match under_way.and_then(|it| it.traffic.as_ref()) {
         Some(traffic) => (&traffic.versions, "requests during the rollout:"),
@@ -46,12 +46,12 @@ fn sparklines(traffic: &VersionTraffic, steps: usize) -> Option<String> {
         traffic.steps.chunks(steps_per_cell).map(|it| it.iter().copied().sum()).collect();
     cells.resize(steps.div_ceil(steps_per_cell), RequestCount::default());
     let most = cells.iter().map(|it| it.total()).max().filter(|most| *most > 0)?;
-    let sign = |count: u64| {
+    let symbol = |count: u64| {
         let height = count.saturating_mul(HEIGHTS.len() as u64).div_ceil(most) as usize;
         height.checked_sub(1).and_then(|it| HEIGHTS.get(it)).copied().unwrap_or('·')
     };
-    let all: String = cells.iter().map(|it| sign(it.total())).collect();
-    let failed: String = cells.iter().map(|it| sign(it.failed)).collect();
+    let all: String = cells.iter().map(|it| symbol(it.total())).collect();
+    let failed: String = cells.iter().map(|it| symbol(it.failed)).collect();
     Some(format!("  requests {all}  failed {failed}"))
 }
 
@@ -60,10 +60,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::views::samples::two_servers;
+    use crate::views::fixtures::two_servers;
 
     #[test]
-    fn each_version_has_its_numbers_and_sparklines_if_there_is_room() {
+    fn versions_show_counts_and_sparklines_if_they_fit() {
         let count = |served: u64, failed: u64| json!({"served": served, "failed": failed});
         let version = json!({
             "version": "v2", "weight_percent": 5, "requests": count(80, 41), "restarts": 1,
@@ -83,7 +83,7 @@ mod tests {
             "  requests ·▅█  failed ·▁▄",
             "error guard: errors not judged: --no-error-guard",
         ];
-        assert_eq!(lines(&group, 76), expected);
-        assert!(!lines(&group, 60).concat().contains('█'));
+        assert_eq!(render(&group, 76), expected);
+        assert!(!render(&group, 60).concat().contains('█'));
     }
 }

@@ -9,14 +9,14 @@ use baton_api::view::{
 use console::{Color, measure_text_width, style};
 
 use super::traffic;
-use crate::terminal::output::{in_one_line, or_dash, table};
-use crate::views::{audit_in_rows, gate_in_words, past_in_rows};
+use crate::terminal::output::{or_dash, single_line, table};
+use crate::views::{audit_table, format_gate, rollouts_table};
 
 /// Number of servers up to which each is named. In a larger group, each is one sign.
-const NAMED_MAX: usize = 30;
+const LISTED_SERVERS_MAX: usize = 30;
 
 /// Length of a progress bar.
-const BAR: usize = 24;
+const PROGRESS_BAR_WIDTH: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum View {
@@ -35,11 +35,11 @@ impl View {
         ('4', Self::Audit, "audit log"),
     ];
 
-    /// Returns the lines of the view. `chosen` is the group that orders are for.
-    pub(super) fn lines(
+    /// Returns the lines of the view. `selected` is the group that orders are for.
+    pub(super) fn render(
         self,
         overview: &Overview,
-        chosen: Option<&str>,
+        selected: Option<&str>,
         width: usize,
     ) -> Vec<String> {
         let text = match self {
@@ -51,10 +51,10 @@ impl View {
                     .flat_map(|it| wrap(it, width))
                     .collect();
             }
-            Self::Overview => return front_page(overview, chosen, width),
-            Self::Servers => servers(overview),
-            Self::History => past_in_rows(&overview.history, true),
-            Self::Audit => audit_in_rows(&overview.audit),
+            Self::Overview => return render_overview(overview, selected, width),
+            Self::Servers => servers_table(overview),
+            Self::History => rollouts_table(&overview.history, true),
+            Self::Audit => audit_table(&overview.audit),
         };
         text.lines().map(str::to_owned).collect()
     }
@@ -62,7 +62,7 @@ impl View {
 
 /// Breaks text into lines, and escapes its control characters.
 pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
-    fill(in_one_line(text).split(' ').map(str::to_owned), " ", width)
+    fill(single_line(text).split(' ').map(str::to_owned), " ", width)
 }
 
 /// Puts as many pieces into each line as fit.
@@ -88,12 +88,12 @@ fn indented(lines: Vec<String>) -> impl Iterator<Item = String> {
     lines.into_iter().map(|line| format!("  {line}"))
 }
 
-fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<String> {
+fn render_overview(overview: &Overview, selected: Option<&str>, width: usize) -> Vec<String> {
     let (status, width) = (&overview.status, width.saturating_sub(2));
     let notices =
         |level| indented(status.messages_at(level).flat_map(|text| wrap(text, width)).collect());
     let verdict = style(status.headline()).bold();
-    let verdict = match color(status) {
+    let verdict = match summary_color(status) {
         Some(color) => verdict.fg(color),
         None => verdict,
     };
@@ -105,18 +105,18 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
     lines.extend(notices(MessageLevel::Problem));
     for group in &status.groups {
         let serving = group.serving.map_or("?".to_owned(), |count| count.to_string());
-        let mark = if chosen == Some(&group.name) { "▶ " } else { "" };
-        let name = style(format!("{mark}{}", in_one_line(&group.name))).bold();
+        let mark = if selected == Some(&group.name) { "▶ " } else { "" };
+        let name = style(format!("{mark}{}", single_line(&group.name))).bold();
         let facts = format!(
             "{}, {serving} of {} in service",
             or_dash(group.version.as_ref()),
             group.members
         );
-        lines.extend([String::new(), format!("{name}  {}", in_one_line(&facts))]);
+        lines.extend([String::new(), format!("{name}  {}", single_line(&facts))]);
         let under_way = group.last_rollout.iter().filter(|it| !it.over);
-        lines.extend(under_way.flat_map(|it| indented(rollout(it, width))));
-        lines.extend(indented(traffic::lines(group, width)));
-        lines.extend(indented(zones(overview, group, width)));
+        lines.extend(under_way.flat_map(|it| indented(render_rollout(it, width))));
+        lines.extend(indented(traffic::render(group, width)));
+        lines.extend(indented(render_zones(overview, group, width)));
     }
     for (level, heading) in MessageLevel::HEADINGS.into_iter().skip(1) {
         if notices(level).next().is_some() {
@@ -131,7 +131,7 @@ fn front_page(overview: &Overview, chosen: Option<&str>, width: usize) -> Vec<St
 }
 
 /// Returns the color of the verdict. Only a problem is red, and only a mesh that baton sees in full is green.
-fn color(status: &MeshStatus) -> Option<Color> {
+fn summary_color(status: &MeshStatus) -> Option<Color> {
     let rollouts = || status.groups.iter().flat_map(|it| &it.last_rollout);
     let colors = [
         (status.messages_at(MessageLevel::Problem).next().is_some(), Color::Red),
@@ -142,47 +142,55 @@ fn color(status: &MeshStatus) -> Option<Color> {
     colors.into_iter().find_map(|(applies, color)| applies.then_some(color))
 }
 
-fn rollout(view: &RolloutView, width: usize) -> Vec<String> {
-    let full = (BAR * view.arrived).checked_div(view.total).unwrap_or_default().min(BAR);
-    let bar = format!("{}{}", "█".repeat(full), "░".repeat(BAR - full));
+fn render_rollout(view: &RolloutView, width: usize) -> Vec<String> {
+    let full = (PROGRESS_BAR_WIDTH * view.arrived)
+        .checked_div(view.total)
+        .unwrap_or_default()
+        .min(PROGRESS_BAR_WIDTH);
+    let bar = format!("{}{}", "█".repeat(full), "░".repeat(PROGRESS_BAR_WIDTH - full));
     let permits = format!("permits {} of {}", view.permits, or_dash(view.limit.as_ref()));
     let phase =
         if view.awaits_approval { "approval due".to_owned() } else { view.phase.to_string() };
     let mut texts =
         vec![format!("{bar} {}: {phase}, {permits}", view.title()), view.describe_progress()];
-    texts.extend(view.gates.iter().map(|it| first_line(&gate_in_words(it)).to_owned()));
+    texts.extend(view.gates.iter().map(|gate| first_line(&format_gate(gate)).to_owned()));
     texts.extend(view.tasks.iter().map(|task| format!("task {}: {}", task.name, task.state)));
     texts.iter().flat_map(|text| wrap(text, width)).collect()
 }
 
 /// Returns the servers of a group, zone by zone.
-fn zones(overview: &Overview, group: &GroupView, width: usize) -> Vec<String> {
-    let is_large = group.members > NAMED_MAX;
+fn render_zones(overview: &Overview, group: &GroupView, width: usize) -> Vec<String> {
+    let is_large = group.members > LISTED_SERVERS_MAX;
     let (mut zones, mut counts) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, usize>::new());
     for (server, service) in overview.members(&group.name) {
-        let (sign, words) = (sign(group, service), words(service));
+        let (symbol, label) = (state_symbol(group, service), state_label(service));
         let fetched =
             service.fetched_percent.map(|percent| format!(" +{percent} %")).unwrap_or_default();
-        let named = format!("{sign} {}", in_one_line(&format!("{} {words}{fetched}", server.name)));
+        let named =
+            format!("{symbol} {}", single_line(&format!("{} {label}{fetched}", server.name)));
         *counts
-            .entry((service.state, in_one_line(&words).into_owned(), sign.clone()))
+            .entry((service.state, single_line(&label).into_owned(), symbol.clone()))
             .or_default() += 1;
-        zones.entry(server.zone.as_deref()).or_default().push(if is_large { sign } else { named });
+        zones.entry(server.zone.as_deref()).or_default().push(if is_large {
+            symbol
+        } else {
+            named
+        });
     }
     let mut lines = Vec::new();
     for (zone, servers) in zones {
         lines.extend(
-            zone.map(|zone| style(format!("zone {}", in_one_line(zone))).dim().to_string()),
+            zone.map(|zone| style(format!("zone {}", single_line(zone))).dim().to_string()),
         );
         lines.extend(fill(servers.into_iter(), if is_large { "" } else { "   " }, width));
     }
     let legend =
-        counts.into_iter().map(|((_, words, sign), count)| format!("{sign} {count} {words}"));
+        counts.into_iter().map(|((_, label, symbol), count)| format!("{symbol} {count} {label}"));
     lines.extend(fill(legend.filter(|_| is_large), "   ", width));
     lines
 }
 
-fn words(service: &ServiceView) -> String {
+fn state_label(service: &ServiceView) -> String {
     match (service.state, &service.version) {
         (ServiceState::Serving, Some(version)) => version.clone(),
         (state, _) => state.to_string(),
@@ -190,8 +198,8 @@ fn words(service: &ServiceView) -> String {
 }
 
 /// Returns one character for the state of a service, which also works without its color.
-fn sign(group: &GroupView, service: &ServiceView) -> String {
-    let (sign, color) = match service.state {
+fn state_symbol(group: &GroupView, service: &ServiceView) -> String {
+    let (symbol, color) = match service.state {
         ServiceState::Serving if group.runs_other_version(service) => ("▲", Color::Cyan),
         ServiceState::Serving => ("■", Color::Green),
         ServiceState::Updating | ServiceState::Starting => ("●", Color::Yellow),
@@ -202,10 +210,10 @@ fn sign(group: &GroupView, service: &ServiceView) -> String {
             return "○".to_owned();
         }
     };
-    style(sign).fg(color).to_string()
+    style(symbol).fg(color).to_string()
 }
 
-fn servers(overview: &Overview) -> String {
+fn servers_table(overview: &Overview) -> String {
     let row = |server: &ServerView, service: Option<&ServiceView>| {
         let is_silent = overview.status.silent.iter().flatten().any(|name| *name == server.name);
         vec![

@@ -2,7 +2,7 @@
 //!
 //! This file chooses the order and reaches the servers. On each of them, the new program then runs `here`.
 
-mod here;
+mod local;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
 use serde_json::json;
 
-use crate::options::shared::Shared;
-use crate::package::{Offer, Package, System};
-use crate::ssh::mesh::Mesh;
-use crate::ssh::{self, Remote, destination};
-use crate::terminal::output::{done, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::package::{Package, PackageSet, ServerPlatform};
+use crate::ssh::steps::MeshHandle;
+use crate::ssh::{self, SshSession, parse_destination};
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Runs the program of a package that is unpacked on a server. A program that does not work there fails before anything has changed. If
 /// it is too old to have this command, the installed one runs. That also goes back to the kept package, which 0.5.0 would overwrite.
-const ON_SERVER: &str = r#""$program" --version >/dev/null
+const UPGRADE_SCRIPT: &str = r#""$program" --version >/dev/null
 "$program" help upgrade >/dev/null 2>&1 || program=/usr/bin/baton
 for kept in /var/lib/baton/previous.deb /var/lib/baton/previous-baton; do
   if [ -f $kept ] && [ "$(sha256sum <$kept)" = "$(sha256sum <"$file")" ]; then program=/usr/bin/baton; fi
@@ -56,50 +56,54 @@ pub struct Arguments {
     #[arg(long = "server", alias = "only", value_name = "SERVER", value_delimiter = ',')]
     only: Vec<String>,
     /// Way to log in to a server whose name is not enough: web2=admin@10.0.0.2
-    #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = login)]
+    #[arg(long, value_name = "SERVER=[USER@]HOST", value_delimiter = ',', value_parser = parse_login)]
     login: Vec<(String, String)>,
 }
 
-fn login(text: &str) -> Result<(String, String), String> {
+fn parse_login(text: &str) -> Result<(String, String), String> {
     let (server, host) = text.split_once('=').ok_or("write SERVER=HOST or SERVER=USER@HOST")?;
-    Ok((server.to_owned(), destination(host)?))
+    Ok((server.to_owned(), parse_destination(host)?))
 }
 
-pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
-    let offer = Offer::of(&arguments.package)?;
-    if arguments.here && shared.laptop.is_some() {
+pub async fn run(globals: &GlobalOptions, arguments: Arguments) -> CommandResult {
+    let offer = PackageSet::load(&arguments.package)?;
+    if arguments.here && globals.laptop.is_some() {
         return Err(CommandError::refused(
             "from a laptop, name the server: baton upgrade FILE --server SERVER",
         ));
     }
-    let mesh = Mesh::of(shared)?;
+    let mesh = MeshHandle::connect(globals)?;
     let status = mesh.status().await?;
-    check_rest(&status)?;
+    check_idle(&status)?;
     if arguments.here {
-        let system = System::here()?;
+        let system = ServerPlatform::detect_local()?;
         let package = offer.choose("this server", &system)?;
-        check_level(shared, &status, package, None)?;
-        return here::run(shared, &system, package).await;
+        check_level(globals, &status, package, None)?;
+        return local::run(globals, &system, package).await;
     }
-    let servers = reach(
-        shared,
+    let servers = connect_all(
+        globals,
         (&mesh, &status),
-        in_order(&mesh, &status, &arguments.only).await?,
+        upgrade_order(&mesh, &status, &arguments.only).await?,
         &arguments,
     )?;
     let mut packages: Vec<&Package> = Vec::new();
     for (name, remote) in &servers {
-        let package =
-            offer.choose(name, &remote.as_deref().map_or_else(System::here, System::of)?)?;
+        let package = offer.choose(
+            name,
+            &remote
+                .as_deref()
+                .map_or_else(ServerPlatform::detect_local, ServerPlatform::detect_remote)?,
+        )?;
         if !packages.iter().any(|it| std::ptr::eq(*it, package)) {
-            check_level(shared, &status, package, remote.as_deref())?;
+            check_level(globals, &status, package, remote.as_deref())?;
         }
         packages.push(package);
     }
     let (count, version) = (servers.len(), packages.first().map_or("", |it| &it.version));
     for (number, ((name, remote), package)) in (1..).zip(servers.iter().zip(&packages)) {
-        tell_line(&format!("{name} ({number} of {count})"));
-        upgrade(shared, remote.as_deref(), package).map_err(|failed| CommandError {
+        eprint_line(&format!("{name} ({number} of {count})"));
+        upgrade_server(globals, remote.as_deref(), package).map_err(|failed| CommandError {
             message: format!(
                 "{name}: {}\nThe upgrade has stopped. To go on, repeat this command",
                 failed.message
@@ -111,41 +115,45 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> CommandResult {
     let level = mesh.status().await?.level;
     let outlook =
         level.as_ref().and_then(LevelView::describe_next_raise).map(|it| format!("\n{it}"));
-    let words = format!(
+    let message = format!(
         "done: {count} of {} servers run baton {version}{}",
         status.members,
         outlook.unwrap_or_default()
     );
-    done(shared.output, json!({"version": version, "servers": names, "level": level}), &words);
+    print_done(
+        globals.output,
+        json!({"version": version, "servers": names, "level": level}),
+        &message,
+    );
     Ok(Exit::Done)
 }
 
 /// Refuses a package whose daemon the mesh would refuse.
 fn check_level(
-    shared: &Shared,
+    globals: &GlobalOptions,
     status: &MeshStatus,
     package: &Package,
-    server: Option<&Remote>,
+    server: Option<&SshSession>,
 ) -> Result<(), CommandError> {
     let needed = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
     if needed == Level::LOWEST {
         return Ok(());
     }
     // Not in the directory for temporary files, where programs may be forbidden to run.
-    let parent = if server.is_some() { Path::new("/var/lib") } else { &shared.data_dir };
-    let ask = format!(
+    let parent = if server.is_some() { Path::new("/var/lib") } else { &globals.data_dir };
+    let query = format!(
         r#""$program" --version >/dev/null; "$program" level highest || echo {}"#,
         Level::LOWEST
     );
-    let script = package.kind.unpack(&ssh::quoted(&parent.to_string_lossy()), &ask);
+    let script = package.kind.unpack_script(&ssh::shell_quote(&parent.to_string_lossy()), &query);
     // This machine may have another system or processor than the package needs.
     let input = ssh::Input::File(package.open()?);
-    let ended = match server {
+    let output = match server {
         Some(server) => server.run(&script, input)?,
-        None => ssh::run_here(&script, input)?,
+        None => ssh::run_local(&script, input)?,
     };
     // A program that does not run fails on its first server, with its own error.
-    match ended.stdout.trim().parse::<Level>() {
+    match output.stdout.trim().parse::<Level>() {
         Ok(highest) if highest < needed => Err(CommandError::refused(format!(
             "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
         ))),
@@ -154,7 +162,7 @@ fn check_level(
 }
 
 /// Checks that the mesh has a leader, and that no rollout is under way.
-fn check_rest(status: &MeshStatus) -> Result<(), CommandError> {
+fn check_idle(status: &MeshStatus) -> Result<(), CommandError> {
     if status.leader.is_none() {
         let message = "there is no leader, so no server can get a permit: baton doctor".to_owned();
         return Err(CommandError { message, exit: Exit::NoQuorum });
@@ -171,8 +179,8 @@ fn check_rest(status: &MeshStatus) -> Result<(), CommandError> {
 }
 
 /// Returns the names of the servers. Those that matter least go first, and the leader last, so that one election is enough.
-async fn in_order(
-    mesh: &Mesh,
+async fn upgrade_order(
+    mesh: &MeshHandle,
     status: &MeshStatus,
     only: &[String],
 ) -> Result<Vec<String>, CommandError> {
@@ -188,31 +196,31 @@ async fn in_order(
 }
 
 /// Name of a server, with its login unless it is this one.
-type Reached = (String, Option<Arc<Remote>>);
+type UpgradeTarget = (String, Option<Arc<SshSession>>);
 
 /// Logs in to all other servers, so that the upgrade does not begin if it cannot end.
-fn reach(
-    shared: &Shared,
-    (mesh, status): (&Mesh, &MeshStatus),
+fn connect_all(
+    globals: &GlobalOptions,
+    (mesh, status): (&MeshHandle, &MeshStatus),
     names: Vec<String>,
     arguments: &Arguments,
-) -> Result<Vec<Reached>, CommandError> {
-    let reach = |name: String| {
+) -> Result<Vec<UpgradeTarget>, CommandError> {
+    let connect = |name: String| {
         let named = arguments
             .login
             .iter()
             .find(|(server, _)| *server == name)
             .map(|(_, host)| host.as_str());
-        let remote = match (mesh, &shared.laptop) {
-            (Mesh::Here(_), _) if Some(&name) == status.node.as_ref() => None,
-            (Mesh::There(server), _) if Some(&name) == status.node.as_ref() => {
+        let remote = match (mesh, &globals.laptop) {
+            (MeshHandle::Local(_), _) if Some(&name) == status.node.as_ref() => None,
+            (MeshHandle::Ssh(server), _) if Some(&name) == status.node.as_ref() => {
                 Some(Ok(Arc::clone(server)))
             }
             (_, Some(laptop)) => Some(
-                Remote::open(named.map_or_else(|| laptop.login_of(&name), Into::into))
+                SshSession::open(named.map_or_else(|| laptop.login_for(&name), Into::into))
                     .map(Arc::new),
             ),
-            (_, None) => Some(Remote::connect(named.unwrap_or(&name)).map(Arc::new)),
+            (_, None) => Some(SshSession::connect_unattended(named.unwrap_or(&name)).map(Arc::new)),
         };
         let remote = remote.transpose().map_err(|failed| CommandError {
             message: format!(
@@ -222,31 +230,31 @@ fn reach(
             ),
             ..failed
         })?;
-        remote.as_ref().map(|it| it.unlock()).transpose()?;
+        remote.as_ref().map(|it| it.sudo_password()).transpose()?;
         Ok((name, remote))
     };
-    names.into_iter().map(reach).collect()
+    names.into_iter().map(connect).collect()
 }
 
 /// Upgrades another server, or this one.
-fn upgrade(
-    shared: &Shared,
-    remote: Option<&Remote>,
+fn upgrade_server(
+    globals: &GlobalOptions,
+    remote: Option<&SshSession>,
     package: &Package,
 ) -> Result<(), CommandError> {
-    let (input, script) = (package.open()?, package.kind.unpack(DATA_DIR, ON_SERVER));
+    let (input, script) = (package.open()?, package.kind.unpack_script(DATA_DIR, UPGRADE_SCRIPT));
     // The audit log gets the name of the person, which on a laptop is that of the login.
-    let script = match shared.laptop {
+    let script = match globals.laptop {
         Some(_) => script,
-        None => format!("export SUDO_USER={}\n{script}", ssh::quoted(&user_name())),
+        None => format!("export SUDO_USER={}\n{script}", ssh::shell_quote(&user_name())),
     };
     let status = match remote {
-        Some(remote) => remote.run_aloud(&script, input)?,
-        None => ssh::run_here_aloud(&script, input)?,
+        Some(remote) => remote.run_streaming(&script, input)?,
+        None => ssh::run_local_streaming(&script, input)?,
     };
     let message = match status.code() {
         Some(0) => return Ok(()),
-        None | Some(ssh::NO_CONNECTION) => {
+        None | Some(ssh::CONNECTION_FAILED_CODE) => {
             "the connection was lost, and the server may go on by itself: baton status"
         }
         Some(_) => "the upgrade has failed, for the reason above",

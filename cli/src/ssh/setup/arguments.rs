@@ -8,24 +8,24 @@ use baton_api::exit::CommandError;
 use baton_mesh::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
-use super::host::Host;
+use super::host::SetupHost;
 use super::inventory::Inventory;
-use super::{Connected, run_all};
-use crate::options::shared::Shared;
-use crate::package::Offer;
+use super::{ServerSetup, run_all};
+use crate::options::global::GlobalOptions;
+use crate::package::PackageSet;
 use crate::ssh::login::UNKNOWN_HOST_KEY;
-use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::{Input, Remote, caller, destination, run_here};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::ssh::{Input, SshSession, parse_destination, run_local, sudo_user};
 
 /// Other servers to set up.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("hosts").args(["members", "witnesses", "inventory"]).multiple(true))]
-pub struct Servers {
+pub struct SetupOptions {
     /// Server to install baton on over ssh, and to let into the mesh; separate several by commas.
-    #[arg(long = "with", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    #[arg(long = "with", value_name = "HOST", value_delimiter = ',', value_parser = parse_destination)]
     members: Vec<String>,
     /// Like --with, for a machine that runs no service, such as the load balancer's. Beside two servers, it is the third voter.
-    #[arg(long = "witness", value_name = "HOST", value_delimiter = ',', value_parser = destination)]
+    #[arg(long = "witness", value_name = "HOST", value_delimiter = ',', value_parser = parse_destination)]
     witnesses: Vec<String>,
     /// Ansible inventory that has the servers, or the output of `ansible-inventory --list`. A dash stands for standard
     /// input.
@@ -40,46 +40,51 @@ pub struct Servers {
     package: Vec<PathBuf>,
 }
 
-impl Servers {
+impl SetupOptions {
     /// Logs in to machines that are to become members, and checks their systems and names. Changes nothing.
-    pub async fn newcomers(
-        shared: &Shared,
-        mesh: &Mesh,
+    pub async fn connect_and_check(
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
         hosts: Vec<String>,
         package: Vec<PathBuf>,
-    ) -> Result<Connected, CommandError> {
+    ) -> Result<ServerSetup, CommandError> {
         let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
-        let new =
-            Self::enter(shared, mesh, Self::members(hosts, package)).await?.checked(&taken)?;
+        let new = Self::connect_to_admit(globals, mesh, Self::for_members(hosts, package))
+            .await?
+            .check(&taken)?;
         new.check_names_are_free(mesh).await?;
         Ok(new)
     }
 
     /// Logs in to machines that are to get into the mesh. Changes nothing.
-    pub async fn enter(shared: &Shared, mesh: &Mesh, new: Self) -> Result<Connected, CommandError> {
-        if !mesh.take::<bool>(Step::CanAdmit).await? {
+    pub async fn connect_to_admit(
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+        new: Self,
+    ) -> Result<ServerSetup, CommandError> {
+        if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
             return Err(CommandError::refused(
                 match mesh {
-                    Mesh::There(server) => format!("only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover", server.host),
-                    Mesh::Here(_) => "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover".to_owned(),
+                    MeshHandle::Ssh(server) => format!("only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover", server.host),
+                    MeshHandle::Local(_) => "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover".to_owned(),
                 },
             ));
         }
-        if shared.laptop.is_some() { new.open() } else { new.connect().await }
+        if globals.laptop.is_some() { new.connect_from_laptop() } else { new.connect().await }
     }
 
     /// Returns one host with this role.
-    pub fn of_role(host: String, role: MemberRole, package: Vec<PathBuf>) -> Self {
+    pub fn for_host(host: String, role: MemberRole, package: Vec<PathBuf>) -> Self {
         match role {
-            MemberRole::Member => Self::members(vec![host], package),
+            MemberRole::Member => Self::for_members(vec![host], package),
             MemberRole::Witness => {
-                Self { witnesses: vec![host], ..Self::members(Vec::new(), package) }
+                Self { witnesses: vec![host], ..Self::for_members(Vec::new(), package) }
             }
         }
     }
 
     /// Returns these hosts, as `--with` names them.
-    pub fn members(members: Vec<String>, package: Vec<PathBuf>) -> Self {
+    pub fn for_members(members: Vec<String>, package: Vec<PathBuf>) -> Self {
         Self { members, witnesses: Vec::new(), inventory: None, limit: Vec::new(), package }
     }
 
@@ -89,28 +94,28 @@ impl Servers {
     }
 
     /// Makes these hosts the first members.
-    pub fn lead_with(&mut self, hosts: &[String]) {
+    pub fn prepend_members(&mut self, hosts: &[String]) {
         self.members.splice(..0, hosts.iter().cloned());
     }
 
     /// Like [`Self::connect`], on a laptop. The logins take turns, because each may ask the person.
-    pub fn open(self) -> Result<Connected, CommandError> {
+    pub fn connect_from_laptop(self) -> Result<ServerSetup, CommandError> {
         let hosts = self.hosts()?;
-        let offer = Arc::new(Offer::of(&self.package)?);
+        let packages = Arc::new(PackageSet::load(&self.package)?);
         let (mut servers, mut failures) = (Vec::new(), Vec::new());
         for host in hosts {
-            match Remote::open(host.login.clone()).and_then(|it| {
-                it.unlock()?;
-                Ok(it)
+            match SshSession::open(host.login.clone()).and_then(|session| {
+                session.sudo_password()?;
+                Ok(session)
             }) {
                 Ok(remote) => servers.push((host, Arc::new(remote))),
                 Err(failed) => failures.push(failed.message),
             }
         }
         match failures.is_empty() {
-            true => Ok(Connected {
-                offer,
-                here: Vec::new(),
+            true => Ok(ServerSetup {
+                packages,
+                local_hosts: Vec::new(),
                 servers,
                 founder: None,
                 gives_keys: true,
@@ -123,24 +128,24 @@ impl Servers {
     }
 
     /// Finds the package and logs in to each server, before anything is changed.
-    pub async fn connect(self) -> Result<Connected, CommandError> {
+    pub async fn connect(self) -> Result<ServerSetup, CommandError> {
         let hosts = self.hosts()?;
-        let offer = Arc::new(Offer::of(&self.package)?);
+        let packages = Arc::new(PackageSet::load(&self.package)?);
         let (reached, mut failures) = run_all(hosts.into_iter().map(connect).collect()).await;
-        let (mut here, mut servers) = (Vec::new(), Vec::new());
+        let (mut local, mut servers) = (Vec::new(), Vec::new());
         for (host, remote) in reached {
             match remote {
                 Some(remote) => servers.push((host, Arc::new(remote))),
                 None => {
                     failures.extend(check_founder(&host).err());
-                    here.push(host);
+                    local.push(host);
                 }
             }
         }
         if failures.is_empty() {
-            return Ok(Connected {
-                offer,
-                here,
+            return Ok(ServerSetup {
+                packages,
+                local_hosts: local,
                 servers,
                 founder: None,
                 gives_keys: true,
@@ -151,7 +156,7 @@ impl Servers {
         if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {
             lines.push(known_hosts_advice());
         }
-        if self.inventory.is_some() && self.limit.is_empty() && here.is_empty() {
+        if self.inventory.is_some() && self.limit.is_empty() && local.is_empty() {
             lines.push(
                 "No host of the inventory has the name or an address of this server. If one is this server, leave it \
                  out: --limit '!HOST'"
@@ -162,9 +167,9 @@ impl Servers {
     }
 
     /// Returns the named servers or those of the inventory, each once.
-    fn hosts(&self) -> Result<Vec<Host>, CommandError> {
+    fn hosts(&self) -> Result<Vec<SetupHost>, CommandError> {
         let named = |names: &[String], role| {
-            names.iter().map(|name| Host::named(name, role)).collect::<Vec<_>>()
+            names.iter().map(|name| SetupHost::from_destination(name, role)).collect::<Vec<_>>()
         };
         let mut hosts = match &self.inventory {
             Some(path) => Inventory::read(path)?.hosts(&self.limit, &self.witnesses)?,
@@ -181,23 +186,23 @@ impl Servers {
 
 /// Prints ids that together belong to one machine. Copies of a virtual machine can share all but the id of the boot, and containers
 /// only that one.
-const IDENTITY: &str =
+const IDENTITY_SCRIPT: &str =
     "cat /etc/machine-id /proc/sys/kernel/hostname /proc/sys/kernel/random/boot_id";
 
 /// Logs in to a server, unless it is this one.
-async fn connect(host: Host) -> Result<(Host, Option<Remote>), CommandError> {
-    if tokio::task::block_in_place(|| host.is_here()) {
+async fn connect(host: SetupHost) -> Result<(SetupHost, Option<SshSession>), CommandError> {
+    if tokio::task::block_in_place(|| host.is_local()) {
         return Ok((host, None));
     }
-    let remote = Remote::connect(host.login.clone())?;
+    let remote = SshSession::connect_unattended(host.login.clone())?;
     // An address outside of this server may lead back to it.
-    let there = remote.run(IDENTITY, Input::Nothing)?.stdout;
-    let is_here = there == run_here(IDENTITY, Input::Nothing)?.stdout;
+    let remote_identity = remote.run(IDENTITY_SCRIPT, Input::Empty)?.stdout;
+    let is_here = remote_identity == run_local(IDENTITY_SCRIPT, Input::Empty)?.stdout;
     Ok((host, (!is_here).then_some(remote)))
 }
 
 /// Checks the role of this server, which founds the mesh.
-fn check_founder(host: &Host) -> Result<(), CommandError> {
+fn check_founder(host: &SetupHost) -> Result<(), CommandError> {
     match host.role {
         MemberRole::Member => Ok(()),
         MemberRole::Witness => Err(CommandError::refused(format!(
@@ -210,10 +215,10 @@ fn check_founder(host: &Host) -> Result<(), CommandError> {
 /// Names the command that brings the host keys of the person's own machine here.
 fn known_hosts_advice() -> String {
     let system = rustix::system::uname();
-    let (user, here) = (caller(), system.nodename().to_string_lossy());
+    let (user, local) = (sudo_user(), system.nodename().to_string_lossy());
     let user = user.as_deref().unwrap_or("root");
     format!(
-        "To accept all host keys that your own machine knows, run there: ssh {user}@{here} 'cat >>.ssh/known_hosts' \
+        "To accept all host keys that your own machine knows, run there: ssh {user}@{local} 'cat >>.ssh/known_hosts' \
          <~/.ssh/known_hosts"
     )
 }

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use baton_api::exit::CommandError;
 use baton_base::id::NodeName;
 
-use super::{Connected, server};
-use crate::package::System;
-use crate::ssh::mesh::Mesh;
-use crate::ssh::{Input, Remote, run_here, without_user};
-use crate::terminal::output::tell_line;
+use super::{ServerSetup, server};
+use crate::package::ServerPlatform;
+use crate::ssh::steps::MeshHandle;
+use crate::ssh::{Input, SshSession, run_local, without_user};
+use crate::terminal::output::eprint_line;
 
 /// Prints the name that a daemon takes by default.
-const HOST_NAME: &str = "cut -d . -f 1 /proc/sys/kernel/hostname";
+const HOST_NAME_SCRIPT: &str = "cut -d . -f 1 /proc/sys/kernel/hostname";
 
 /// Prints the name that the configuration of a server has, if any.
-const CONFIGURED_NAME: &str = r#"sed -n -e '/^ *\[/q' -e "s/^name *= *[\"']\([^\"']*\).*/\1/p" /etc/baton/node.toml 2>/dev/null"#;
+const CONFIGURED_NAME_SCRIPT: &str = r#"sed -n -e '/^ *\[/q' -e "s/^name *= *[\"']\([^\"']*\).*/\1/p" /etc/baton/node.toml 2>/dev/null"#;
 
 /// Gives the name in `$name` to a server that has none yet.
-const NAME: &str = r#"set -e
+const SET_NAME_SCRIPT: &str = r#"set -e
 file=/etc/baton/node.toml
 if [ -e /var/lib/baton/mesh ] || grep -qs '^name *=' "$file"; then exit; fi
 mkdir -p /etc/baton
@@ -28,37 +28,37 @@ cp -p "$file" "$file.new"
 mv "$file.new" "$file"
 echo written"#;
 
-impl Connected {
+impl ServerSetup {
     /// Refuses servers for which there is no package. Those that share a host name, with each other or with a member in `taken`, are to get
     /// the names that the person has typed.
-    pub fn checked(mut self, taken: &[String]) -> Result<Self, CommandError> {
-        let (mut failures, mut sharing) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    pub fn check(mut self, taken: &[String]) -> Result<Self, CommandError> {
+        let (mut failures, mut by_host_name) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         let mut taken = taken.to_vec();
         if !self.is_from_laptop {
-            taken.push(run_here(HOST_NAME, Input::Nothing)?.stdout.trim().to_lowercase());
+            taken.push(run_local(HOST_NAME_SCRIPT, Input::Empty)?.stdout.trim().to_lowercase());
         }
         for (host, remote) in &mut self.servers {
             failures.extend(
-                System::of(remote)
-                    .and_then(|it| self.offer.choose(&remote.host, &it).map(drop))
+                ServerPlatform::detect_remote(remote)
+                    .and_then(|platform| self.packages.choose(&remote.host, &platform).map(drop))
                     .err()
                     .map(|it| it.message),
             );
-            sharing
-                .entry(remote.run(HOST_NAME, Input::Nothing)?.stdout.trim().to_lowercase())
+            by_host_name
+                .entry(remote.run(HOST_NAME_SCRIPT, Input::Empty)?.stdout.trim().to_lowercase())
                 .or_default()
                 .push(host);
         }
         let (clashing, single): (Vec<_>, Vec<_>) =
-            sharing.into_iter().partition(|(name, all)| all.len() > 1 || taken.contains(name));
-        let mut given = Vec::from_iter(single.into_iter().map(|(name, _)| name));
-        for (shared, hosts) in clashing {
+            by_host_name.into_iter().partition(|(name, all)| all.len() > 1 || taken.contains(name));
+        let mut assigned = Vec::from_iter(single.into_iter().map(|(name, _)| name));
+        for (host_name, hosts) in clashing {
             for host in hosts {
-                host.name =
-                    typed_name(&host.login.host).filter(|it| !given.contains(&it.to_string()));
+                host.name = name_from_destination(&host.login.host)
+                    .filter(|it| !assigned.contains(&it.to_string()));
                 match &host.name {
-                    Some(name) => given.push(name.to_string()),
-                    None => failures.push(format!("{}: another server has its host name, {shared}. Give it its own, there: hostnamectl set-hostname NAME", host.login.host)),
+                    Some(name) => assigned.push(name.to_string()),
+                    None => failures.push(format!("{}: another server has its host name, {host_name}. Give it its own, there: hostnamectl set-hostname NAME", host.login.host)),
                 }
             }
         }
@@ -71,7 +71,7 @@ impl Connected {
     }
 
     /// Refuses machines that the mesh would not admit, because another member has the name that they are to get.
-    pub async fn check_names_are_free(&self, mesh: &Mesh) -> Result<(), CommandError> {
+    pub async fn check_names_are_free(&self, mesh: &MeshHandle) -> Result<(), CommandError> {
         let mut failures = Vec::new();
         for (host, remote) in &self.servers {
             // This also waits until the name of a server that has left is free.
@@ -79,10 +79,10 @@ impl Connected {
                 continue;
             }
             let read = |script| {
-                remote.run(script, Input::Nothing).map(|ended| ended.stdout.trim().to_lowercase())
+                remote.run(script, Input::Empty).map(|output| output.stdout.trim().to_lowercase())
             };
-            let host_name = read(HOST_NAME)?;
-            let name = Some(read(CONFIGURED_NAME)?).filter(|name| !name.is_empty());
+            let host_name = read(HOST_NAME_SCRIPT)?;
+            let name = Some(read(CONFIGURED_NAME_SCRIPT)?).filter(|name| !name.is_empty());
             let name = name
                 .or_else(|| host.name.as_ref().map(NodeName::to_string))
                 .unwrap_or_else(|| host_name.clone());
@@ -98,7 +98,7 @@ impl Connected {
                     "{typed}: another server of the mesh is called {name}. Give this one its own name, there: hostnamectl set-hostname NAME"
                 )),
                 Some(_) => failures.push(format!("{typed}: the mesh still has a server {name}, which does not answer. {}", replace(&name))),
-                None if nodes.iter().any(|node| node.name == host_name && !node.connected) => tell_line(&format!(
+                None if nodes.iter().any(|node| node.name == host_name && !node.connected) => eprint_line(&format!(
                     "warning: {typed} has the host name of {host_name}, which does not answer, and joins beside it as {name}. {}",
                     replace(&host_name)
                 )),
@@ -115,7 +115,7 @@ impl Connected {
 }
 
 /// Returns the name in a destination: its first label, or an IP address with dashes.
-fn typed_name(destination: &str) -> Option<NodeName> {
+fn name_from_destination(destination: &str) -> Option<NodeName> {
     let host = without_user(destination).to_lowercase();
     match host.parse::<std::net::IpAddr>() {
         Ok(_) => format!("ip-{}", host.replace(['.', ':'], "-")).parse().ok(),
@@ -124,7 +124,11 @@ fn typed_name(destination: &str) -> Option<NodeName> {
 }
 
 /// Writes the name of a server into its configuration. Returns whether it has taken that name.
-pub(super) fn give_name(server: &Remote, name: &NodeName) -> Result<bool, CommandError> {
-    let ended = server.run(&format!("name={name}\n{NAME}"), Input::Nothing)?;
-    if ended.succeeded { Ok(!ended.stdout.is_empty()) } else { Err(ended.failure(&server.host)) }
+pub(super) fn set_name(server: &SshSession, name: &NodeName) -> Result<bool, CommandError> {
+    let output = server.run(&format!("name={name}\n{SET_NAME_SCRIPT}"), Input::Empty)?;
+    if output.succeeded {
+        Ok(!output.stdout.is_empty())
+    } else {
+        Err(output.to_error(&server.host))
+    }
 }

@@ -7,11 +7,11 @@ use baton_files::access;
 use baton_host::config::Config;
 use serde_json::Value;
 
-use crate::ssh::{Input, Remote, last_line, run_here};
+use crate::ssh::{Input, SshSession, last_line, run_local};
 
 /// Writes the configuration from standard input, and prints the result. A file with settings is kept. The file that the
 /// package brings has only comments.
-const WRITE: &str = r#"set -e
+const WRITE_CONFIG_SCRIPT: &str = r#"set -e
 file=/etc/baton/node.toml
 mkdir -p /etc/baton
 umask 077
@@ -29,7 +29,7 @@ fi"#;
 
 /// Result of writing a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum ConfigWriteResult {
     /// The server has the new configuration.
     New,
     /// The server had the same configuration.
@@ -40,7 +40,7 @@ pub enum Written {
 
 /// Returns the text of a configuration file, or the reason why a daemon would not start with it.
 pub fn to_toml(variable: &Value) -> Result<String, String> {
-    let text = toml::to_string(&converted(variable)).map_err(|error| error.to_string())?;
+    let text = toml::to_string(&to_toml_value(variable)).map_err(|error| error.to_string())?;
     let mut file = access::temporary_file(std::env::temp_dir(), "baton-")
         .map_err(|error| error.to_string())?;
     file.write_all(text.as_bytes()).map_err(|error| error.to_string())?;
@@ -52,35 +52,35 @@ pub fn to_toml(variable: &Value) -> Result<String, String> {
 
 /// Converts a value as the template of the Ansible role does: baton's configuration has no numbers, and an empty entry in YAML
 /// is a group without settings.
-fn converted(value: &Value) -> toml::Value {
+fn to_toml_value(value: &Value) -> toml::Value {
     match value {
         Value::Null => toml::Table::new().into(),
         Value::Bool(switch) => (*switch).into(),
         Value::Number(number) => number.to_string().into(),
         Value::String(text) => text.clone().into(),
-        Value::Array(items) => items.iter().map(converted).collect::<Vec<_>>().into(),
+        Value::Array(items) => items.iter().map(to_toml_value).collect::<Vec<_>>().into(),
         Value::Object(entries) => {
-            let entries = entries.iter().map(|(key, value)| (key.clone(), converted(value)));
+            let entries = entries.iter().map(|(key, value)| (key.clone(), to_toml_value(value)));
             entries.collect::<toml::Table>().into()
         }
     }
 }
 
 /// Writes the configuration of a server, or of this one, unless it has settings already.
-pub fn write(server: Option<&Remote>, text: &str) -> Result<Written, CommandError> {
-    let ended = match server {
-        Some(server) => server.run(WRITE, Input::Text(text))?,
-        None => run_here(WRITE, Input::Text(text))?,
+pub fn write(server: Option<&SshSession>, text: &str) -> Result<ConfigWriteResult, CommandError> {
+    let output = match server {
+        Some(server) => server.run(WRITE_CONFIG_SCRIPT, Input::Text(text))?,
+        None => run_local(WRITE_CONFIG_SCRIPT, Input::Text(text))?,
     };
-    match (ended.succeeded, ended.stdout.trim()) {
-        (true, "written") => Ok(Written::New),
-        (true, "kept") => Ok(Written::Kept),
-        (true, _) => Ok(Written::Same),
+    match (output.succeeded, output.stdout.trim()) {
+        (true, "written") => Ok(ConfigWriteResult::New),
+        (true, "kept") => Ok(ConfigWriteResult::Kept),
+        (true, _) => Ok(ConfigWriteResult::Same),
         (false, _) => {
-            let (host, why) =
-                (server.map_or("this server", |it| &it.host), last_line(&ended.stderr));
+            let (host, reason) =
+                (server.map_or("this server", |it| &it.host), last_line(&output.stderr));
             Err(CommandError::error(format!(
-                "{host}: /etc/baton/node.toml cannot be written: {why}"
+                "{host}: /etc/baton/node.toml cannot be written: {reason}"
             )))
         }
     }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variable_of_the_role_is_a_configuration_of_the_daemon() {
+    fn baton_config_variable_converts_to_node_toml() {
         let variable = json!({
             "groups": {"web": {"vars": {"port": 8000}}, "jobs": null},
             "zone": "rack-1",
@@ -106,9 +106,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_found_before_any_server_gets_it() {
-        let why = to_toml(&json!({"grups": {}})).unwrap_err();
-        assert!(why.starts_with("node.toml:1: "), "{why}");
-        assert!(why.contains("grups"), "{why}");
+    fn invalid_config_is_rejected_locally() {
+        let reason = to_toml(&json!({"grups": {}})).unwrap_err();
+        assert!(reason.starts_with("node.toml:1: "), "{reason}");
+        assert!(reason.contains("grups"), "{reason}");
     }
 }

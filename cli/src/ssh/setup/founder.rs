@@ -6,73 +6,76 @@ use baton_api::exit::CommandError;
 use baton_base::id::MeshName;
 use baton_mesh::trust::certificate::MemberRole;
 
-use super::known::{self, MeshOfServer};
-use super::{Connected, Joined, configure, install, logins, server, tell};
-use crate::laptop::projects::{self, ENTRIES_MAX, Project};
-use crate::options::shared::Shared;
-use crate::provision::founding::Founded;
+use super::saved_mesh::{self, MeshIdentity};
+use super::{JoinedServer, ServerSetup, configure, install, logins, print_host_status, server};
+use crate::laptop::projects::{self, ENTRY_SERVERS_MAX, Project};
+use crate::options::global::GlobalOptions;
+use crate::provision::founding::NewMesh;
 use crate::ssh::Input;
-use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::steps::{MeshHandle, SetupStep};
 
-impl Connected {
+impl ServerSetup {
     /// Founds the mesh on the first member, unless one has founded it already, or this directory knows it.
-    pub async fn found_there(
+    pub async fn create_mesh(
         &mut self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         name: &MeshName,
-    ) -> Result<Mesh, CommandError> {
-        if let Some(other) = shared.mesh.as_ref().filter(|it| *it != name) {
+    ) -> Result<MeshHandle, CommandError> {
+        if let Some(other) = globals.mesh.as_ref().filter(|it| *it != name) {
             return Err(CommandError::refused(format!(
                 "--mesh names {other}, and this command {name}. Give both the same name"
             )));
         }
-        let known = self.lead_with_known(name, shared.mesh.as_ref())?;
+        let known = self.prepend_saved_servers(name, globals.mesh.as_ref())?;
         let (host, remote) = self.servers.remove(self.find_founder()?);
-        if known.is_some() && MeshOfServer::of(&remote)? != known {
-            return Err(known::refusal(&format!(
+        if known.is_some() && MeshIdentity::read(&remote)? != known {
+            return Err(saved_mesh::mesh_conflict_error(&format!(
                 "{} has founded another mesh than the one that this directory knows",
                 remote.host
             )));
         }
-        let installed = install(shared, &self.offer, &host, &remote)?;
-        let present = server::status(&remote)?.and_then(|it| it.mesh);
-        if let Some(other) = present.as_ref().filter(|it| *it != name.as_str()) {
+        let installed = install(globals, &self.packages, &host, &remote)?;
+        let current_mesh = server::status(&remote)?.and_then(|it| it.mesh);
+        if let Some(other) = current_mesh.as_ref().filter(|it| *it != name.as_str()) {
             return Err(CommandError::refused(format!(
                 "{}: the server is in mesh {other} already, and not in {name}",
                 remote.host
             )));
         }
-        let configured = configure(shared, &host, Some(&remote))?;
-        if present.is_none() {
-            let ended = remote.run(&format!("exec baton init {name} -o json"), Input::Nothing)?;
+        let configured = configure(globals, &host, Some(&remote))?;
+        if current_mesh.is_none() {
+            let output = remote.run(&format!("exec baton init {name} -o json"), Input::Empty)?;
             // The key is never shown again, also if the daemon then fails to start.
-            serde_json::from_slice(ended.stdout.as_bytes())
+            serde_json::from_slice(output.stdout.as_bytes())
                 .iter()
-                .for_each(|it: &Founded| it.show(shared.output, &remote.host));
-            if !ended.succeeded {
-                return Err(ended.failure(&remote.host));
+                .for_each(|it: &NewMesh| it.show(globals.output, &remote.host));
+            if !output.succeeded {
+                return Err(output.to_error(&remote.host));
             }
         }
-        let mesh = Mesh::There(Arc::clone(&remote));
-        if !mesh.take::<bool>(Step::CanAdmit).await? {
+        let mesh = MeshHandle::Ssh(Arc::clone(&remote));
+        if !mesh.run_step::<bool>(SetupStep::CanAdmit).await? {
             return Err(CommandError::refused(format!(
                 "{}: the server has joined {name}. To set up others, also name the server that founded it. To only use the mesh: baton connect {0}",
                 remote.host
             )));
         }
-        tell(
-            shared,
+        print_host_status(
+            globals,
             &host,
-            if present.is_none() { "has founded the mesh" } else { "was in the mesh already" },
+            if current_mesh.is_none() { "has founded the mesh" } else { "was in the mesh already" },
         );
         // From now on, `baton doctor` can say why another server does not get in.
-        projects::change((&projects::present_directory()?, shared.mesh.as_ref()), |project| {
+        projects::update((&projects::current_directory()?, globals.mesh.as_ref()), |project| {
             if known.is_none() {
-                *project = Project::of(name, host.login.clone());
+                *project = Project::new(name, host.login.clone());
             }
         })?;
-        self.founder =
-            Some(Joined { host, remote, is_changed: installed || configured || present.is_none() });
+        self.founder = Some(JoinedServer {
+            host,
+            remote,
+            is_changed: installed || configured || current_mesh.is_none(),
+        });
         Ok(mesh)
     }
 
@@ -81,7 +84,7 @@ impl Connected {
         for (index, (_, remote)) in
             self.servers.iter().enumerate().filter(|(_, (host, _))| host.role == MemberRole::Member)
         {
-            if remote.run("test -e /var/lib/baton/root.key", Input::Nothing)?.succeeded {
+            if remote.run("test -e /var/lib/baton/root.key", Input::Empty)?.succeeded {
                 return Ok(index);
             }
             first.get_or_insert(index);
@@ -93,15 +96,20 @@ impl Connected {
 }
 
 /// Lets later commands in the present directory use these servers.
-pub(super) fn remember(shared: &Shared, servers: &[Joined]) -> Result<(), CommandError> {
+pub(super) fn save_servers(
+    globals: &GlobalOptions,
+    servers: &[JoinedServer],
+) -> Result<(), CommandError> {
     let members = servers.iter().filter(|it| it.host.role == MemberRole::Member);
-    let (entries, logins) =
-        (members.take(ENTRIES_MAX).map(|it| it.host.login.clone()).collect(), logins(servers)?);
-    let directory = projects::present_directory()?;
-    let project = projects::change((&directory, shared.mesh.as_ref()), |project| {
+    let (entries, logins) = (
+        members.take(ENTRY_SERVERS_MAX).map(|it| it.host.login.clone()).collect(),
+        logins(servers)?,
+    );
+    let directory = projects::current_directory()?;
+    let project = projects::update((&directory, globals.mesh.as_ref()), |project| {
         project.entries = entries;
         project.logins.extend(logins);
     })?;
-    shared.tell(|| project.describe(&directory));
+    globals.print_progress(|| project.describe(&directory));
     Ok(())
 }

@@ -8,8 +8,8 @@ mod config;
 mod founder;
 mod host;
 mod inventory;
-pub mod known;
 mod preview;
+pub mod saved_mesh;
 pub mod server;
 
 use std::future::Future;
@@ -25,24 +25,24 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 
 use super::login::Login;
-use super::mesh::{LOOK_EVERY, Mesh, Step};
-use crate::laptop::projects::ENTRIES_MAX;
-use crate::options::shared::Shared;
-use crate::package::{Offer, System};
-use crate::ssh::Remote;
-use crate::terminal::output::{Format, print_line, show};
-pub use arguments::Servers;
-use config::Written;
-use host::Host;
+use super::steps::{MeshHandle, POLL_INTERVAL, SetupStep};
+use crate::laptop::projects::ENTRY_SERVERS_MAX;
+use crate::options::global::GlobalOptions;
+use crate::package::{PackageSet, ServerPlatform};
+use crate::ssh::SshSession;
+use crate::terminal::output::{OutputFormat, print_line, show};
+pub use arguments::SetupOptions;
+use config::ConfigWriteResult;
+use host::SetupHost;
 
 /// Number of servers that are set up at the same time. All get the package from this server.
-const SERVERS_AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// Time in which a daemon that has just started joins the groups of its configuration.
-const GROUPS_WITHIN: Duration = Duration::from_secs(8);
+const GROUP_JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Next step if no server says yet what it runs.
-const NEXT: &str = "next, in your project's directory: baton new. Or, if your service runs under systemd already: baton adopt UNIT -g GROUP (for a \
+const NO_GROUP_HINT: &str = "next, in your project's directory: baton new. Or, if your service runs under systemd already: baton adopt UNIT -g GROUP (for a \
                     container: --container NAME)";
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
@@ -53,10 +53,10 @@ where
 {
     let run =
         |task| async { tokio::spawn(task).await.unwrap_or_else(|it| Err(CommandError::error(it))) };
-    let ended: Vec<_> = stream::iter(tasks).map(run).buffered(SERVERS_AT_ONCE).collect().await;
+    let outcomes: Vec<_> = stream::iter(tasks).map(run).buffered(CONCURRENCY).collect().await;
     let (mut results, mut failures) = (Vec::new(), Vec::new());
-    for end in ended {
-        match end {
+    for outcome in outcomes {
+        match outcome {
             Ok(result) => results.push(result),
             Err(failed) => failures.push(failed),
         }
@@ -65,13 +65,13 @@ where
 }
 
 /// Servers that accept commands.
-pub struct Connected {
-    offer: Arc<Offer>,
+pub struct ServerSetup {
+    packages: Arc<PackageSet>,
     /// Names of this server in the inventory.
-    here: Vec<Host>,
-    servers: Vec<(Host, Arc<Remote>)>,
+    local_hosts: Vec<SetupHost>,
+    servers: Vec<(SetupHost, Arc<SshSession>)>,
     /// Server on which a laptop has founded the mesh.
-    founder: Option<Joined>,
+    founder: Option<JoinedServer>,
     /// Whether the new members get keys for orders.
     gives_keys: bool,
     /// Whether this machine stays outside the mesh.
@@ -79,7 +79,7 @@ pub struct Connected {
 }
 
 #[derive(Serialize)]
-struct Completed {
+struct SetupSummary {
     mesh: Option<String>,
     members: usize,
     voters: Vec<String>,
@@ -89,14 +89,14 @@ struct Completed {
     changed: Vec<String>,
 }
 
-impl Connected {
+impl ServerSetup {
     /// Says whether the new members get keys for orders.
     pub fn with_keys(self, gives_keys: bool) -> Self {
         Self { gives_keys, ..self }
     }
 
     /// Returns the id that the first machine has in the mesh, if it is a member.
-    pub async fn member_id(&self, mesh: &Mesh) -> Result<Option<String>, CommandError> {
+    pub async fn member_id(&self, mesh: &MeshHandle) -> Result<Option<String>, CommandError> {
         match self.servers.first() {
             Some((_, remote)) if server::is_member(mesh, remote).await? => {
                 Ok(server::status(remote)?.map(|it| it.id))
@@ -107,11 +107,11 @@ impl Connected {
     }
 
     /// Writes the configuration that an inventory has for this server. Returns whether the daemon must read it.
-    pub fn configure_here(&self, shared: &Shared) -> Result<bool, CommandError> {
+    pub fn configure_local(&self, globals: &GlobalOptions) -> Result<bool, CommandError> {
         let mut is_new = false;
-        for host in &self.here {
-            tell(shared, host, "this server");
-            is_new |= configure(shared, host, None)?;
+        for host in &self.local_hosts {
+            print_host_status(globals, host, "this server");
+            is_new |= configure(globals, host, None)?;
         }
         Ok(is_new)
     }
@@ -119,12 +119,12 @@ impl Connected {
     /// Installs baton on each server and lets it into the mesh.
     async fn join_all(
         self,
-        shared: &Shared,
-        mesh: &Mesh,
-    ) -> Result<(Vec<Joined>, MeshStatus), CommandError> {
-        let Self { offer, servers, founder, gives_keys, .. } = self;
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+    ) -> Result<(Vec<JoinedServer>, MeshStatus), CommandError> {
+        let Self { packages: offer, servers, founder, gives_keys, .. } = self;
         let set_up = |(host, remote)| {
-            set_up((shared.clone(), mesh.clone()), Arc::clone(&offer), host, remote)
+            set_up((globals.clone(), mesh.clone()), Arc::clone(&offer), host, remote)
         };
         let (mut servers, failures) = run_all(servers.into_iter().map(set_up).collect()).await;
         if let Some(exit) = failures.first().map(|failed| failed.exit) {
@@ -133,22 +133,27 @@ impl Connected {
             return Err(CommandError { message, exit });
         }
         // A laptop deploys through the first members, whichever of them answers.
-        let deployers = if founder.is_some() { ENTRIES_MAX } else { 0 };
+        let deployers = if founder.is_some() { ENTRY_SERVERS_MAX } else { 0 };
         servers.splice(..0, founder);
-        let mut silent = mesh.status().await?.silent.unwrap_or_default();
-        if !silent.is_empty() {
-            let own = logins(&servers)?;
-            silent.retain(|name| own.iter().all(|(own, _)| own != name));
+        let mut unreachable_servers = mesh.status().await?.silent.unwrap_or_default();
+        if !unreachable_servers.is_empty() {
+            let new_logins = logins(&servers)?;
+            unreachable_servers
+                .retain(|name| new_logins.iter().all(|(new_name, _)| new_name != name));
         }
         // A server is often added because another one has died.
         let complete = || {
-            if silent.is_empty() { Step::Complete } else { Step::CompleteWithout(silent.clone()) }
+            if unreachable_servers.is_empty() {
+                SetupStep::Complete
+            } else {
+                SetupStep::CompleteWithout(unreachable_servers.clone())
+            }
         };
-        let completed = mesh.take(complete()).await;
+        let completed = mesh.run_step(complete()).await;
         // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
         let keyed = if gives_keys { servers.as_slice() } else { &[] };
-        let status = match (give_keys(shared, mesh, keyed, deployers).await, completed) {
-            (Ok(true), _) => mesh.take(complete()).await?,
+        let status = match (give_keys(globals, mesh, keyed, deployers).await, completed) {
+            (Ok(true), _) => mesh.run_step(complete()).await?,
             (Ok(false), completed) => completed?,
             // The first failure explains the second one.
             (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
@@ -159,11 +164,11 @@ impl Connected {
     /// Lets the servers into the mesh, and returns the name that each has there, with the way to it.
     pub async fn add(
         self,
-        shared: &Shared,
-        mesh: &Mesh,
-    ) -> Result<Vec<(NodeName, Mesh)>, CommandError> {
-        let has_this_one = !self.here.is_empty();
-        let (servers, status) = self.join_all(shared, mesh).await?;
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+    ) -> Result<Vec<(NodeName, MeshHandle)>, CommandError> {
+        let has_this_one = !self.local_hosts.is_empty();
+        let (servers, status) = self.join_all(globals, mesh).await?;
         let logins = logins(&servers)?;
         let members = Vec::from_iter(
             servers
@@ -171,30 +176,31 @@ impl Connected {
                 .filter(|it| it.host.role == MemberRole::Member)
                 .map(|it| it.host.login.clone()),
         );
-        let here = status.node.filter(|_| has_this_one).map(|it| (it, Mesh::Here(shared.clone())));
+        let here =
+            status.node.filter(|_| has_this_one).map(|it| (it, MeshHandle::Local(globals.clone())));
         let others = logins
             .iter()
             .zip(servers)
-            .map(|((name, _), it)| (name.clone(), Mesh::There(it.remote)));
+            .map(|((name, _), it)| (name.clone(), MeshHandle::Ssh(it.remote)));
         let names = here
             .into_iter()
             .chain(others)
             .map(|(name, access)| Ok((name.parse().map_err(CommandError::error)?, access)))
             .collect();
-        if let Some(laptop) = &shared.laptop {
-            laptop.note(|project| {
+        if let Some(laptop) = &globals.laptop {
+            laptop.update_project(|project| {
                 project.logins.extend(logins);
-                members.into_iter().for_each(|it| project.enlist(it));
+                members.into_iter().for_each(|it| project.add_entry(it));
             })?;
         }
         names
     }
 
     /// Lets the servers into the mesh, and says what comes next.
-    pub async fn set_up(self, shared: &Shared, mesh: &Mesh) -> CommandResult {
-        let (servers, status) = self.join_all(shared, mesh).await?;
-        if let Mesh::There(_) = mesh {
-            founder::remember(shared, &servers)?;
+    pub async fn set_up(self, globals: &GlobalOptions, mesh: &MeshHandle) -> CommandResult {
+        let (servers, status) = self.join_all(globals, mesh).await?;
+        if let MeshHandle::Ssh(_) = mesh {
+            founder::save_servers(globals, &servers)?;
         }
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
@@ -202,35 +208,38 @@ impl Connected {
         let reach = match status.silent.as_deref().unwrap_or_default() {
             [] if status.members == 1 => "the mesh has one server".to_owned(),
             [] => format!("all {} servers reach each other", status.members),
-            silent => {
-                format!("no answer from {}; the other servers reach each other", list_names(silent))
+            unreachable_servers => {
+                format!(
+                    "no answer from {}; the other servers reach each other",
+                    list_names(unreachable_servers)
+                )
             }
         };
         let MeshStatus { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
-            Some(group) => next_step(group, &without_group(mesh, &id).await?.join(", ")),
-            None => NEXT.to_owned(),
+            Some(group) => next_step(group, &ungrouped_members(mesh, &id).await?.join(", ")),
+            None => NO_GROUP_HINT.to_owned(),
         };
-        let completed = Completed { mesh: name, members, voters, voters_to_spare, changed };
-        show(shared.output, &completed, |it| {
-            format!("{reach}\nvoters: {} ({spare})\n{next}", it.voters.join(", "))
+        let completed = SetupSummary { mesh: name, members, voters, voters_to_spare, changed };
+        show(globals.output, &completed, |summary| {
+            format!("{reach}\nvoters: {} ({spare})\n{next}", summary.voters.join(", "))
         });
         Ok(Exit::Done)
     }
 }
 
 /// Returns the members that are in no group, after they have had time to join theirs. The founder is left out, as it need not run a service.
-async fn without_group(mesh: &Mesh, founder: &str) -> Result<Vec<String>, CommandError> {
-    let until = Instant::now() + GROUPS_WITHIN;
+async fn ungrouped_members(mesh: &MeshHandle, founder: &str) -> Result<Vec<String>, CommandError> {
+    let deadline = Instant::now() + GROUP_JOIN_TIMEOUT;
     loop {
         let mut nodes = mesh.nodes().await?;
         nodes.retain(|node| {
             node.id != founder && node.role == MemberRole::Member && node.groups.is_empty()
         });
-        if nodes.is_empty() || Instant::now() >= until {
+        if nodes.is_empty() || Instant::now() >= deadline {
             return Ok(nodes.into_iter().map(|node| node.name).collect());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -263,50 +272,53 @@ fn next_step(
 }
 
 /// Server in the mesh.
-struct Joined {
-    host: Host,
-    remote: Arc<Remote>,
+struct JoinedServer {
+    host: SetupHost,
+    remote: Arc<SshSession>,
     is_changed: bool,
 }
 
 /// Returns the login of each server, by its name in the mesh.
-fn logins(servers: &[Joined]) -> Result<Vec<(String, Login)>, CommandError> {
-    servers.iter().map(|it| Ok((server::name(&it.remote)?, it.host.login.clone()))).collect()
+fn logins(servers: &[JoinedServer]) -> Result<Vec<(String, Login)>, CommandError> {
+    servers
+        .iter()
+        .map(|joined| Ok((server::name(&joined.remote)?, joined.host.login.clone())))
+        .collect()
 }
 
 /// Installs baton on a server. Returns whether it was missing.
 fn install(
-    shared: &Shared,
-    offer: &Offer,
-    host: &Host,
-    remote: &Remote,
+    globals: &GlobalOptions,
+    packages: &PackageSet,
+    host: &SetupHost,
+    remote: &SshSession,
 ) -> Result<bool, CommandError> {
-    let system = System::of(remote)?;
-    let package = offer.choose(&remote.host, &system)?;
+    let system = ServerPlatform::detect_remote(remote)?;
+    let package = packages.choose(&remote.host, &system)?;
     let installed = server::install(remote, &system, package)?;
     let state = if installed { "installed" } else { "was installed already" };
-    tell(shared, host, &format!("baton {} {state}", package.version));
+    print_host_status(globals, host, &format!("baton {} {state}", package.version));
     Ok(installed)
 }
 
 /// Installs baton on a server, configures it, and lets the server into the mesh.
 async fn set_up(
-    (shared, mesh): (Shared, Mesh),
-    offer: Arc<Offer>,
-    host: Host,
-    remote: Arc<Remote>,
-) -> Result<Joined, CommandError> {
-    let installed = install(&shared, &offer, &host, &remote)?;
+    (globals, mesh): (GlobalOptions, MeshHandle),
+    packages: Arc<PackageSet>,
+    host: SetupHost,
+    remote: Arc<SshSession>,
+) -> Result<JoinedServer, CommandError> {
+    let installed = install(&globals, &packages, &host, &remote)?;
     // This refuses a server of another mesh, whose configuration is not to be changed.
     let was_member = server::is_member(&mesh, &remote).await?;
-    let configured = configure(&shared, &host, Some(&remote))?;
+    let configured = configure(&globals, &host, Some(&remote))?;
     if was_member {
-        tell(&shared, &host, "was in the mesh already");
+        print_host_status(&globals, &host, "was in the mesh already");
     } else {
         server::join(&mesh, &remote, host.role).await?;
-        tell(&shared, &host, &format!("joined as a {}", host.role));
+        print_host_status(&globals, &host, &format!("joined as a {}", host.role));
     }
-    Ok(Joined { host, remote, is_changed: configured || installed || !was_member })
+    Ok(JoinedServer { host, remote, is_changed: configured || installed || !was_member })
 }
 
 /// Gives the members a key for orders, and the first `deployers` of them one that signs releases, too. Returns whether any server got one.
@@ -314,16 +326,16 @@ async fn set_up(
 /// The new key restarts the daemon, so the voters must have been chosen before: if a server restarts while it becomes a
 /// voter, the next attempt is half a minute later.
 async fn give_keys(
-    shared: &Shared,
-    mesh: &Mesh,
-    servers: &[Joined],
+    globals: &GlobalOptions,
+    mesh: &MeshHandle,
+    servers: &[JoinedServer],
     deployers: usize,
 ) -> Result<bool, CommandError> {
     let mut is_new = false;
-    for (number, Joined { host, remote, .. }) in
+    for (number, JoinedServer { host, remote, .. }) in
         servers.iter().filter(|it| it.host.role == MemberRole::Member).enumerate()
     {
-        let (rights, words) = match number < deployers {
+        let (rights, message) = match number < deployers {
             true => {
                 (Rights::all(), "may deploy and manage all groups, in place of the first server")
             }
@@ -332,7 +344,7 @@ async fn give_keys(
             }
         };
         if server::give_key(mesh, remote, rights).await? {
-            tell(shared, host, words);
+            print_host_status(globals, host, message);
             is_new = true;
         }
     }
@@ -340,26 +352,42 @@ async fn give_keys(
 }
 
 /// Writes the configuration that an inventory has for a server. Returns whether it is new.
-fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bool, CommandError> {
-    let written =
-        host.config.as_ref().map_or(Ok(Written::Same), |text| config::write(server, text))?;
+fn configure(
+    globals: &GlobalOptions,
+    host: &SetupHost,
+    server: Option<&SshSession>,
+) -> Result<bool, CommandError> {
+    let written = host
+        .config
+        .as_ref()
+        .map_or(Ok(ConfigWriteResult::Same), |text| config::write(server, text))?;
     if let Some((server, name)) = server.zip(host.name.as_ref())
-        && check::give_name(server, name)?
+        && check::set_name(server, name)?
     {
-        tell(shared, host, &format!("is called {name}, because another server has its host name"));
+        print_host_status(
+            globals,
+            host,
+            &format!("is called {name}, because another server has its host name"),
+        );
     }
     match written {
-        Written::New => tell(shared, host, "configured as in the inventory"),
-        Written::Kept => {
-            tell(shared, host, "keeps its /etc/baton/node.toml, which differs from the inventory");
+        ConfigWriteResult::New => {
+            print_host_status(globals, host, "configured as in the inventory")
         }
-        Written::Same => {}
+        ConfigWriteResult::Kept => {
+            print_host_status(
+                globals,
+                host,
+                "keeps its /etc/baton/node.toml, which differs from the inventory",
+            );
+        }
+        ConfigWriteResult::Same => {}
     }
-    Ok(written == Written::New)
+    Ok(written == ConfigWriteResult::New)
 }
 
-fn tell(shared: &Shared, host: &Host, what: &str) {
-    if shared.output == Format::Text {
-        print_line(&format!("{}: {what}", host.login.host));
+fn print_host_status(globals: &GlobalOptions, host: &SetupHost, message: &str) {
+    if globals.output == OutputFormat::Text {
+        print_line(&format!("{}: {message}", host.login.host));
     }
 }

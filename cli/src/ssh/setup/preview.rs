@@ -9,21 +9,23 @@ use baton_api::exit::CommandError;
 use baton_provision::provisioning::{PlanSummary, ProvisionRequest};
 use serde_json::json;
 
-use super::{Connected, run_all};
-use crate::package::{Offer, System};
-use crate::ssh::mesh::Step;
-use crate::ssh::{Input, Remote, without_user};
+use super::{ServerSetup, run_all};
+use crate::package::{PackageSet, ServerPlatform};
+use crate::ssh::steps::SetupStep;
+use crate::ssh::{Input, SshSession, without_user};
 
-impl Connected {
+impl ServerSetup {
     /// Returns each machine with the changes that these requests would make there.
     pub async fn preview(
         &self,
         requests: &[ProvisionRequest],
     ) -> Result<Vec<(String, PlanSummary)>, CommandError> {
-        let plan = |(_, remote): &(_, Arc<Remote>)| {
-            let (offer, remote, requests) =
-                (Arc::clone(&self.offer), Arc::clone(remote), requests.to_vec());
-            async move { Ok((without_user(&remote.host).to_owned(), plan(&offer, &remote, requests)?)) }
+        let plan = |(_, remote): &(_, Arc<SshSession>)| {
+            let (packages, remote, requests) =
+                (Arc::clone(&self.packages), Arc::clone(remote), requests.to_vec());
+            async move {
+                Ok((without_user(&remote.host).to_owned(), plan(&packages, &remote, requests)?))
+            }
         };
         let (plans, failures) = run_all(self.servers.iter().map(plan).collect()).await;
         let Some(first) = failures.first() else { return Ok(plans) };
@@ -37,8 +39,8 @@ impl Connected {
 
 /// Runs the program of the package from a temporary directory.
 fn plan(
-    offer: &Offer,
-    remote: &Remote,
+    packages: &PackageSet,
+    remote: &SshSession,
     mut requests: Vec<ProvisionRequest>,
 ) -> Result<PlanSummary, CommandError> {
     let mut all = PlanSummary::default();
@@ -49,22 +51,22 @@ fn plan(
     // A request may hold secrets, so it travels in front of the package, and reaches neither a disk nor a list of processes.
     let (mut lines, mut reads, mut steps) = (String::new(), String::new(), String::new());
     for (number, request) in requests.into_iter().enumerate() {
-        lines += &format!("{}\n", json!(Step::Plan(Box::new(request))));
+        lines += &format!("{}\n", json!(SetupStep::Plan(Box::new(request))));
         reads += &format!("IFS= read -r step{number}\n");
         steps +=
             &format!("printf %s \"$step{number}\" | \"$program\" setup-step -o json || exit\n");
     }
-    let package = offer.choose(&remote.host, &System::of(remote)?)?;
+    let package = packages.choose(&remote.host, &ServerPlatform::detect_remote(remote)?)?;
     let (mut input, (reader, mut writer)) =
         (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(CommandError::error)?);
     std::thread::spawn(move || io::copy(&mut input, &mut writer));
     // Programs may be forbidden to run from /tmp.
-    let script = reads + &package.kind.unpack("/var/lib", &steps);
-    let ended = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
-    if !ended.succeeded {
-        return Err(ended.failure(&remote.host));
+    let script = reads + &package.kind.unpack_script("/var/lib", &steps);
+    let output = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
+    if !output.succeeded {
+        return Err(output.to_error(&remote.host));
     }
-    for shown in serde_json::Deserializer::from_str(&ended.stdout).into_iter::<PlanSummary>() {
+    for shown in serde_json::Deserializer::from_str(&output.stdout).into_iter::<PlanSummary>() {
         let mut shown = shown.map_err(|error| {
             CommandError::error(format!("{}: its plan cannot be read: {error}", remote.host))
         })?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use baton_users::http::{Answer, exchange, is_closed};
+use baton_users::http::{RawResponse, exchange, is_closed};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
@@ -165,11 +165,11 @@ impl User {
         visit
     }
 
-    fn send(&mut self, request: &str) -> io::Result<Answer> {
+    fn send(&mut self, request: &str) -> io::Result<RawResponse> {
         let mut connection =
             self.kept.take().map_or_else(|| self.connect().map(BufReader::new), Ok)?;
         let answer = exchange(&mut connection, request.as_bytes())?;
-        self.kept = (self.number > 0 && !answer.closes).then_some(connection);
+        self.kept = (self.number > 0 && !answer.closes_connection).then_some(connection);
         Ok(answer)
     }
 

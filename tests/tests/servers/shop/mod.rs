@@ -5,7 +5,7 @@ pub mod visits;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use baton_tests::client::{Client, Served};
+use baton_tests::client::{Client, LoadStats};
 use baton_tests::lab::{Lab, Server};
 
 pub const SCALING: &str = include_str!("../../../steps/scaling.txt");
@@ -206,9 +206,9 @@ pub fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[track_caller]
-pub fn assert_none_failed(users: Client) -> Served {
+pub fn assert_none_failed(users: Client) -> LoadStats {
     let served = users.finish();
-    println!("{} requests, {} of them sent again", served.requests, served.repeated);
+    println!("{} requests, {} of them sent again", served.requests, served.retried);
     assert_eq!(served.failed, 0, "{served:?}");
     served
 }

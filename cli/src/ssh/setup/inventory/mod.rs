@@ -13,9 +13,9 @@ use globset::Glob;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::host::Host;
+use super::host::SetupHost;
 use crate::ssh::without_user;
-use variables::Variables;
+use variables::HostVariables;
 
 /// Group of all hosts.
 const ALL: &str = "all";
@@ -64,31 +64,35 @@ fn names<'de, D: serde::Deserializer<'de>>(list: D) -> Result<Vec<String>, D::Er
 impl Inventory {
     /// Returns the servers to set up. `limit` has patterns, as for `--limit` of Ansible. The witnesses may be
     /// hosts of the inventory or other servers.
-    pub fn hosts(&self, limit: &[String], witnesses: &[String]) -> Result<Vec<Host>, CommandError> {
-        let mut members = self.choose(limit)?;
-        let known: Vec<_> = witnesses.iter().map(|witness| self.known_as(witness)).collect();
+    pub fn hosts(
+        &self,
+        limit: &[String],
+        witnesses: &[String],
+    ) -> Result<Vec<SetupHost>, CommandError> {
+        let mut members = self.select(limit)?;
+        let known: Vec<_> = witnesses.iter().map(|witness| self.find_host(witness)).collect();
         members.retain(|name| !known.contains(&Some(name)));
         let members = members.into_iter().map(|name| self.host(name));
         let witnesses = witnesses.iter().zip(&known).map(|(witness, known)| match known {
             // A user before the name is not the one of the inventory.
             Some(name) if !witness.contains('@') => {
-                Ok(Host { role: MemberRole::Witness, ..self.host(name)? })
+                Ok(SetupHost { role: MemberRole::Witness, ..self.host(name)? })
             }
-            _ => Ok(Host::named(witness, MemberRole::Witness)),
+            _ => Ok(SetupHost::from_destination(witness, MemberRole::Witness)),
         });
         members.chain(witnesses).collect()
     }
 
     /// Returns the name of the host that has this name or address.
-    fn known_as(&self, destination: &str) -> Option<&str> {
-        let wanted = without_user(destination);
+    fn find_host(&self, destination: &str) -> Option<&str> {
+        let address = without_user(destination);
         let has_address = |name: &str| {
-            self.host(name).is_ok_and(|host| without_user(&host.login.destination) == wanted)
+            self.host(name).is_ok_and(|host| without_user(&host.login.destination) == address)
         };
-        self.all().into_iter().find(|name| *name == wanted || has_address(name))
+        self.all_hosts().into_iter().find(|name| *name == address || has_address(name))
     }
 
-    fn host(&self, name: &str) -> Result<Host, CommandError> {
+    fn host(&self, name: &str) -> Result<SetupHost, CommandError> {
         // As in Ansible, a deeper group wins over its parents, a later name over an earlier one, and the host over all.
         let has_host = |group: &&String| {
             *group == ALL || self.members(group).is_ok_and(|it| it.contains(name))
@@ -98,39 +102,38 @@ impl Inventory {
         );
         groups.sort_by_cached_key(|(group, _)| self.depth(group));
         let layers = groups.into_iter().map(|(_, it)| &it.vars).chain(self.meta.hostvars.get(name));
-        Variables { host: name, values: Some(&layers.flat_map(Map::clone).collect()) }.to_host()
+        HostVariables { host: name, values: Some(&layers.flat_map(Map::clone).collect()) }.to_host()
     }
 
     /// Returns the length of the longest way from `all` down to a group.
     fn depth(&self, group: &str) -> usize {
         let parents = |level: &BTreeSet<&str>| {
-            let above = self
-                .groups
-                .iter()
-                .filter(|(_, it)| it.children.iter().any(|it| level.contains(it.as_str())));
+            let above = self.groups.iter().filter(|(_, parent)| {
+                parent.children.iter().any(|child| level.contains(child.as_str()))
+            });
             Some(above.map(|(name, _)| name.as_str()).collect_set()).filter(|it| !it.is_empty())
         };
         std::iter::successors(Some([group].into()), parents).take(self.groups.len()).count()
     }
 
-    fn all(&self) -> BTreeSet<&str> {
+    fn all_hosts(&self) -> BTreeSet<&str> {
         let grouped = self.groups.values().flat_map(|group| &group.hosts);
         grouped.chain(self.meta.hostvars.keys()).map(String::as_str).collect_set()
     }
 
-    fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, CommandError> {
+    fn select(&self, limit: &[String]) -> Result<BTreeSet<&str>, CommandError> {
         // Colons separate patterns, except in an IPv6 address.
-        let is_separator = |word: &str, sign| {
-            sign == ':' && word.trim_start_matches(['!', '&']).parse::<Ipv6Addr>().is_err()
+        let is_separator = |word: &str, character| {
+            character == ':' && word.trim_start_matches(['!', '&']).parse::<Ipv6Addr>().is_err()
         };
         let words = limit
             .iter()
             .map(|word| word.trim())
-            .flat_map(|word| word.split(move |sign| is_separator(word, sign)));
+            .flat_map(|word| word.split(move |character| is_separator(word, character)));
         let words = words.map(str::trim).filter(|word| !word.is_empty());
         let (narrowing, included): (Vec<_>, Vec<_>) =
             words.partition(|word| word.starts_with(['!', '&']));
-        let mut chosen = if included.is_empty() { self.all() } else { BTreeSet::new() };
+        let mut chosen = if included.is_empty() { self.all_hosts() } else { BTreeSet::new() };
         for pattern in included {
             chosen.append(&mut self.matching(pattern)?);
         }
@@ -152,34 +155,34 @@ impl Inventory {
             return self.members(pattern);
         }
         let glob = Glob::new(pattern).map_err(CommandError::refused)?.compile_matcher();
-        let mut hosts = self.all().into_iter().filter(|it| glob.is_match(it)).collect_set();
+        let mut hosts = self.all_hosts().into_iter().filter(|it| glob.is_match(it)).collect_set();
         for group in self.groups.keys().filter(|it| glob.is_match(it)) {
             hosts.append(&mut self.members(group)?);
         }
-        if hosts.is_empty() { Err(self.unknown(pattern)) } else { Ok(hosts) }
+        if hosts.is_empty() { Err(self.unknown_name_error(pattern)) } else { Ok(hosts) }
     }
 
     /// Returns the hosts of a group and of the groups in it, or the host with this name.
     fn members(&self, name: &str) -> Result<BTreeSet<&str>, CommandError> {
-        let all = self.all();
+        let all = self.all_hosts();
         if name == ALL {
             return Ok(all);
         }
         let Some(group) = self.groups.get(name) else {
             let host = all.get(name).map(|host| BTreeSet::from([*host]));
-            return host.ok_or_else(|| self.unknown(name));
+            return host.ok_or_else(|| self.unknown_name_error(name));
         };
-        let (mut hosts, mut open, mut seen) = (BTreeSet::new(), vec![group], BTreeSet::new());
-        while let Some(group) = open.pop() {
+        let (mut hosts, mut pending, mut seen) = (BTreeSet::new(), vec![group], BTreeSet::new());
+        while let Some(group) = pending.pop() {
             hosts.extend(group.hosts.iter().map(String::as_str));
             // A group can be in several others.
             let new = group.children.iter().filter(|name| seen.insert(name.as_str()));
-            open.extend(new.filter_map(|name| self.groups.get(name)));
+            pending.extend(new.filter_map(|name| self.groups.get(name)));
         }
         Ok(hosts)
     }
 
-    fn unknown(&self, name: &str) -> CommandError {
+    fn unknown_name_error(&self, name: &str) -> CommandError {
         let groups: Vec<_> = self.groups.keys().map(String::as_str).collect();
         CommandError::refused(format!(
             "the inventory has no group or host {name}. Its groups are: {}",
@@ -193,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_variables_of_groups_in_an_export_reach_their_hosts() {
+    fn exported_group_variables_apply_to_their_hosts() {
         let listing = r#"{"_meta": {"hostvars": {"b": {"ansible_user": "own"}}}, "all": {"children": ["app", "z"], "vars": {"ansible_user": "any"}},
             "z": {"hosts": ["c"]}, "app": {"hosts": ["a", "b"], "vars": {"ansible_user": "deploy"}}}"#;
         let hosts = serde_json::from_str::<Inventory>(listing).unwrap().hosts(&[], &[]).unwrap();
@@ -239,7 +242,7 @@ mod tests {
         let inventory: Inventory = serde_json::from_str(LISTING).unwrap();
         let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
         let hosts = inventory.hosts(&texts(limit), &texts(witnesses))?;
-        Ok(hosts.iter().map(|it| format!("{} {}", it.login.destination, it.role)).collect())
+        Ok(hosts.iter().map(|host| format!("{} {}", host.login.destination, host.role)).collect())
     }
 
     #[test]
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_may_mark_the_names_of_its_hosts() {
+    fn host_names_marked_unsafe_are_read() {
         let listing = r#"{"_meta": {"hostvars": {}}, "aws_ec2": {"hosts": [{"__ansible_unsafe": "fd00::1"}]}}"#;
         let inventory: Inventory = serde_json::from_str(listing).unwrap();
         let hosts = inventory.hosts(&["fd00::1".to_owned()], &[]).unwrap();
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_is_no_member_and_need_not_be_in_the_inventory() {
+    fn witness_is_not_a_member_and_may_be_outside_the_inventory() {
         let with = |witness| hosts(&["db", "balancers"], &[witness]).unwrap();
         let databases = ["db-a member", "db-b member"];
         assert_eq!(with("lb1"), [&databases[..], &["10.0.0.5 witness"]].concat());

@@ -10,7 +10,7 @@ use baton_api::exit::CommandError;
 use baton_files::text_file;
 
 use super::Inventory;
-use crate::ssh::{caller, quoted};
+use crate::ssh::{shell_quote, sudo_user};
 
 /// Variable that lets `ansible-inventory` fail if it cannot read a file. Otherwise it prints an empty inventory.
 const FAIL_IF_UNREADABLE: &str = "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED";
@@ -22,12 +22,12 @@ impl Inventory {
     /// Reads an inventory, or the output of `ansible-inventory --list`. The path `-` stands for standard input.
     pub fn read(path: &Path) -> Result<Self, CommandError> {
         let failed =
-            |why: &dyn Display| CommandError::refused(format!("{}: {why}", path.display()));
+            |reason: &dyn Display| CommandError::refused(format!("{}: {reason}", path.display()));
         if path == Path::new("-") {
             let text = text_file::read_from(io::stdin(), INVENTORY_BYTES_MAX)
                 .map_err(|error| failed(&error))?;
             return parse(&text).map_err(|_| {
-                let command = command_elsewhere("hosts.ini");
+                let command = pipe_command("hosts.ini");
                 let text = "standard input has no inventory. On your own machine, run";
                 CommandError::refused(format!("{text}: {command}"))
             });
@@ -35,7 +35,7 @@ impl Inventory {
         // A directory has no text, and is left to Ansible.
         let text = (!path.is_dir()).then(|| text_file::read(path, INVENTORY_BYTES_MAX)).transpose();
         parse(&text.map_err(|error| failed(&error))?.unwrap_or_default())
-            .or_else(|_| list(path).map_err(|why| failed(&why)))
+            .or_else(|_| run_ansible_inventory(path).map_err(|reason| failed(&reason)))
     }
 }
 
@@ -44,7 +44,7 @@ fn parse(text: &str) -> serde_json::Result<Inventory> {
 }
 
 /// Reads an inventory with `ansible-inventory`.
-fn list(path: &Path) -> Result<Inventory, String> {
+fn run_ansible_inventory(path: &Path) -> Result<Inventory, String> {
     let mut command = Command::new("ansible-inventory");
     command.arg("--list").arg("-i").arg(path).env(FAIL_IF_UNREADABLE, "true");
     let output = command.output().map_err(|error| match error.kind() {
@@ -52,14 +52,14 @@ fn list(path: &Path) -> Result<Inventory, String> {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             format!(
                 "only Ansible can read this, and it is not installed here. On your own machine, run: {}",
-                command_elsewhere(&name)
+                pipe_command(&name)
             )
         }
         _ => format!("ansible-inventory: {error}"),
     })?;
     if !output.status.success() {
         // Ansible spreads the reason over many lines.
-        let path = quoted(&path.to_string_lossy());
+        let path = shell_quote(&path.to_string_lossy());
         return Err(format!(
             "Ansible cannot read this. To see why, run: ansible-inventory -i {path} --list"
         ));
@@ -70,11 +70,11 @@ fn list(path: &Path) -> Result<Inventory, String> {
 
 /// Returns the command that sends an inventory to this server from the machine that has Ansible. `ssh -A` also lets this
 /// server log in to the others with the keys of that machine.
-fn command_elsewhere(inventory: &str) -> String {
+fn pipe_command(inventory: &str) -> String {
     let system = rustix::system::uname();
     let here = system.nodename().to_string_lossy();
-    let login = match caller() {
-        Some(caller) => format!("{caller}@{here} sudo --preserve-env=SSH_AUTH_SOCK"),
+    let login = match sudo_user() {
+        Some(user) => format!("{user}@{here} sudo --preserve-env=SSH_AUTH_SOCK"),
         None => format!("root@{here}"),
     };
     format!(

@@ -6,20 +6,20 @@ use serde_json::{Map, Value};
 
 use crate::ssh::login::Login;
 use crate::ssh::setup::config;
-use crate::ssh::setup::host::Host;
+use crate::ssh::setup::host::SetupHost;
 
 /// Parts of templates, which only Ansible can replace.
-const TEMPLATES: [&str; 2] = ["{{", "{%"];
+const TEMPLATE_MARKERS: [&str; 2] = ["{{", "{%"];
 
 /// Key of an encrypted text.
-const ENCRYPTED: &str = "__ansible_vault";
+const VAULT_KEY: &str = "__ansible_vault";
 
 /// Key of a text that is no template. ansible-core 2.19 marks all texts of inventory plugins with it.
-const LITERAL: &str = "__ansible_unsafe";
+const LITERAL_KEY: &str = "__ansible_unsafe";
 
 /// Connections of Ansible to containers, jails and Windows, without the names of their collections. A host with any other one may
 /// well take ssh, too.
-const WITHOUT_SSH: [&str; 14] = [
+const NON_SSH_CONNECTIONS: [&str; 14] = [
     "buildah",
     "chroot",
     "docker",
@@ -37,17 +37,17 @@ const WITHOUT_SSH: [&str; 14] = [
 ];
 
 /// Variables of a host, with those of its groups.
-pub(super) struct Variables<'a> {
+pub(super) struct HostVariables<'a> {
     pub host: &'a str,
     pub values: Option<&'a Map<String, Value>>,
 }
 
-impl Variables<'_> {
+impl HostVariables<'_> {
     /// Returns the server that the variables describe.
-    pub fn to_host(&self) -> Result<Host, CommandError> {
+    pub fn to_host(&self) -> Result<SetupHost, CommandError> {
         let is_witness = self.text(&["baton_witness"])?.is_some_and(|text| is_true(&text));
         let role = if is_witness { MemberRole::Witness } else { MemberRole::Member };
-        Ok(Host { name: None, login: self.login()?, role, config: self.config()? })
+        Ok(SetupHost { name: None, login: self.login()?, role, config: self.config()? })
     }
 
     /// Returns the login. Each variable has an older name, which Ansible prefers.
@@ -57,7 +57,7 @@ impl Variables<'_> {
         match connection.as_deref().and_then(|it| it.rsplit('.').next()) {
             Some("local") => return Ok(Login { host, ..Login::from("localhost") }),
             // baton would reach another machine of that name, or none.
-            Some(other) if WITHOUT_SSH.contains(&other) => {
+            Some(other) if NON_SSH_CONNECTIONS.contains(&other) => {
                 return Err(CommandError::refused(format!(
                     "{host}: ansible_connection is {other}, and baton logs in with ssh. To leave this host out: --limit '!{host}'"
                 )));
@@ -72,8 +72,9 @@ impl Variables<'_> {
         };
         let port = self.text(&["ansible_ssh_port", "ansible_port"])?;
         let port = port.map(|port| {
-            let why = format!("{host}: ansible_port must be a number up to 65535, and is {port}");
-            port.parse().map_err(|_| CommandError::refused(why))
+            let message =
+                format!("{host}: ansible_port must be a number up to 65535, and is {port}");
+            port.parse().map_err(|_| CommandError::refused(message))
         });
         let key_file = self.text(&["ansible_ssh_private_key_file", "ansible_private_key_file"])?;
         Ok(Login { host, destination, port: port.transpose()?, key_file })
@@ -81,7 +82,8 @@ impl Variables<'_> {
 
     fn config(&self) -> Result<Option<String>, CommandError> {
         let Some(variable) = self.value(&["baton_config"])? else { return Ok(None) };
-        let failed = |why| CommandError::refused(format!("{}: baton_config: {why}", self.host));
+        let failed =
+            |message| CommandError::refused(format!("{}: baton_config: {message}", self.host));
         let text = config::to_toml(&variable).map_err(failed)?;
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
@@ -92,7 +94,7 @@ impl Variables<'_> {
         let Some((name, value)) = set.filter(|(_, value)| !value.is_null()) else {
             return Ok(None);
         };
-        resolved(value).map(Some).ok_or_else(|| {
+        unwrap_literals(value).map(Some).ok_or_else(|| {
             CommandError::refused(format!(
                 "{}: {name} is encrypted or a template, which only a playbook can read. Give this host a plain value, or use the \
                  Ansible role baton.mesh.server",
@@ -109,13 +111,16 @@ impl Variables<'_> {
 }
 
 /// Returns a value without Ansible's marks; `None` if it has a template or an encrypted text.
-fn resolved(value: &Value) -> Option<Value> {
+fn unwrap_literals(value: &Value) -> Option<Value> {
     match value {
-        Value::String(text) if TEMPLATES.iter().any(|mark| text.contains(mark)) => None,
-        Value::Array(items) => items.iter().map(resolved).collect(),
-        Value::Object(entries) if entries.contains_key(ENCRYPTED) => None,
-        Value::Object(entries) => entries.get(LITERAL).cloned().or_else(|| {
-            entries.iter().map(|(key, value)| Some((key.clone(), resolved(value)?))).collect()
+        Value::String(text) if TEMPLATE_MARKERS.iter().any(|mark| text.contains(mark)) => None,
+        Value::Array(items) => items.iter().map(unwrap_literals).collect(),
+        Value::Object(entries) if entries.contains_key(VAULT_KEY) => None,
+        Value::Object(entries) => entries.get(LITERAL_KEY).cloned().or_else(|| {
+            entries
+                .iter()
+                .map(|(key, value)| Some((key.clone(), unwrap_literals(value)?)))
+                .collect()
         }),
         other => Some(other.clone()),
     }
@@ -132,8 +137,8 @@ mod tests {
 
     use super::*;
 
-    fn host(variables: Value) -> Result<Host, CommandError> {
-        Variables { host: "web2", values: variables.as_object() }.to_host()
+    fn host(variables: Value) -> Result<SetupHost, CommandError> {
+        HostVariables { host: "web2", values: variables.as_object() }.to_host()
     }
 
     #[test]
@@ -154,11 +159,11 @@ mod tests {
         };
         assert_eq!(all, expected);
         assert!(host(json!({"ansible_port": 70_000})).is_err());
-        assert!(host(json!({"ansible_connection": "local"})).unwrap().is_here());
+        assert!(host(json!({"ansible_connection": "local"})).unwrap().is_local());
     }
 
     #[test]
-    fn variables_of_the_role_mean_the_same() {
+    fn role_variables_set_witness_and_config() {
         let roles = [json!(true), json!("True"), json!("yes"), json!(false), json!("no")]
             .map(|witness| host(json!({"baton_witness": witness})).unwrap().role);
         use MemberRole::{Member, Witness};
@@ -169,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_of_an_inventory_plugin_lose_their_marks() {
+    fn strings_marked_unsafe_are_unwrapped() {
         let literal = |text| json!({"__ansible_unsafe": text});
         let found = host(json!({
             "ansible_host": literal("10.0.0.12"),
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_are_refused_where_they_matter() {
+    fn templates_are_rejected_only_in_variables_that_baton_reads() {
         assert!(host(json!({"message": "{{ greeting }}"})).is_ok());
         let refused = host(json!({"ansible_host": "{{ private_ip }}"})).unwrap_err().message;
         assert!(refused.starts_with("web2: ansible_host is encrypted or a template"), "{refused}");

@@ -17,22 +17,22 @@ use tokio::time::timeout;
 use url::Url;
 
 /// Time limits for a name or a connection, and for an answer.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 10;
 
 /// Words of rustls for a certificate that no machine would accept.
-const REFUSED_BY_ALL: [&str; 2] = ["certificate expired", "not valid for name"];
+const INVALID_CERTIFICATE_ERRORS: [&str; 2] = ["certificate expired", "not valid for name"];
 
-const LOOP: &str = "is a loop of redirects";
-const FOR_LOOP: &str = "if a CDN is before the balancer, let it connect by HTTPS. At Cloudflare, that is the mode \"Full (strict)\"";
-const FOR_ERROR: &str =
+const REDIRECT_LOOP_MESSAGE: &str = "is a loop of redirects";
+const REDIRECT_LOOP_FIX: &str = "if a CDN is before the balancer, let it connect by HTTPS. At Cloudflare, that is the mode \"Full (strict)\"";
+const SERVER_ERROR_FIX: &str =
     "check that the name leads to the balancer, and that a CDN or proxy before it can connect";
 
 /// Result of the request.
-pub enum Outcome {
-    Answered,
+pub enum SiteCheckResult {
+    Reachable,
     /// Users would get no page.
     Broken(Problem),
     /// This machine cannot tell.
@@ -40,7 +40,7 @@ pub enum Outcome {
 }
 
 /// Returns the public address of a site that works on its balancer. A private one says nothing about users.
-pub fn address_of(views: &[SiteView]) -> Option<Url> {
+pub fn public_url(views: &[SiteView]) -> Option<Url> {
     let view = views.iter().find(|view| view.problem.is_none() && !view.is_intended)?;
     let mut url = Url::parse(view.address.as_ref()?).ok()?;
     if view.is_inner {
@@ -54,10 +54,10 @@ pub fn address_of(views: &[SiteView]) -> Option<Url> {
 }
 
 /// Returns the public address of a group. A first release has had no regular visit yet.
-pub fn address_in(status: &MeshStatus, name: &GroupName) -> Option<Url> {
+pub fn group_public_url(status: &MeshStatus, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
         _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
-        Some(site) if site.is_off || !site.views.is_empty() => address_of(&site.views),
+        Some(site) if site.is_off || !site.views.is_empty() => public_url(&site.views),
         _ => {
             let group = status.group(name).filter(|group| group.version.is_some())?;
             let scheme = if group.front.is_https { "https" } else { "http" };
@@ -67,68 +67,74 @@ pub fn address_in(status: &MeshStatus, name: &GroupName) -> Option<Url> {
 }
 
 /// Asks for a page, and follows its redirects within the site.
-pub async fn ask(group: &str, page: &Url) -> Outcome {
+pub async fn check(group: &str, page: &Url) -> SiteCheckResult {
     let broken = |what: &str, fix: &str| {
-        Outcome::Broken(
+        SiteCheckResult::Broken(
             ProblemKind::Site
                 .for_group(group, format!("from this machine, {page} {what}"))
                 .with_topic("outside")
                 .with_fix(Fix::manual(fix)),
         )
     };
-    let unknown = |why: String| {
-        Outcome::Unknown(format!("{group}: {page} was not checked from outside: {why}"))
+    let unknown = |reason: String| {
+        SiteCheckResult::Unknown(format!("{group}: {page} was not checked from outside: {reason}"))
     };
     let client = http_client::builder().and_then(|builder| {
         builder
             .user_agent("baton-visit")
-            .connect_timeout(CONNECTED_WITHIN)
-            .timeout(ANSWERED_WITHIN)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(RESPONSE_TIMEOUT)
             .build()
             .map_err(http_client::describe_error)
     });
     let (client, mut url) = match client {
         Ok(client) => (client, page.clone()),
-        Err(why) => return unknown(why),
+        Err(reason) => return unknown(reason),
     };
     let site_of = |url: &Url| url.host_str().map(|host| host.trim_start_matches("www.").to_owned());
     for _ in 0..=REDIRECTS_MAX {
-        let answer = match client
+        let response = match client
             .get(url.clone())
             .header("accept", "text/html,*/*;q=0.8")
             .send()
             .await
         {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) => {
                 let (host, port) = (
                     url.host_str().unwrap_or_default(),
                     url.port_or_known_default().unwrap_or_default(),
                 );
-                let Ok(Ok(found)) =
-                    timeout(CONNECTED_WITHIN, lookup_host(format!("{host}:{port}"))).await
+                let Ok(Ok(resolved)) =
+                    timeout(CONNECT_TIMEOUT, lookup_host(format!("{host}:{port}"))).await
                 else {
                     return unknown("its name does not resolve on this machine".to_owned());
                 };
-                let found = Vec::from_iter(found);
+                let resolved = Vec::from_iter(resolved);
                 let addresses =
-                    Vec::from_iter(found.iter().map(|at| at.ip().to_string())).join(", ");
-                return match timeout(CONNECTED_WITHIN, TcpStream::connect(&*found)).await {
+                    Vec::from_iter(resolved.iter().map(|at| at.ip().to_string())).join(", ");
+                return match timeout(CONNECT_TIMEOUT, TcpStream::connect(&*resolved)).await {
                     // This machine may lack the certificate of a private authority.
                     Ok(Ok(_)) if error.is_connect() && !error.is_timeout() => {
                         match http_client::describe_error(error) {
-                            why if REFUSED_BY_ALL.iter().any(|words| why.contains(words)) => {
+                            reason
+                                if INVALID_CERTIFICATE_ERRORS
+                                    .iter()
+                                    .any(|text| reason.contains(text)) =>
+                            {
                                 broken(
-                                    &format!("has a certificate that browsers refuse: {why}"),
+                                    &format!("has a certificate that browsers refuse: {reason}"),
                                     "check that the name leads to the balancer, and the certificate of a CDN or proxy before it",
                                 )
                             }
-                            why => match ask_unverified(&url).await {
-                                Some(VisitResponse::Loop) => broken(LOOP, FOR_LOOP),
-                                Some(VisitResponse::Status(status @ 500..)) => {
-                                    broken(&format!("answers {status}"), FOR_ERROR)
+                            reason => match request_unverified(&url).await {
+                                Some(VisitResponse::Loop) => {
+                                    broken(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
                                 }
-                                _ => unknown(why),
+                                Some(VisitResponse::Status(status @ 500..)) => {
+                                    broken(&format!("answers {status}"), SERVER_ERROR_FIX)
+                                }
+                                _ => unknown(reason),
                             },
                         }
                     }
@@ -145,9 +151,9 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
                 };
             }
         };
-        let (status, headers) = (answer.status(), answer.headers());
+        let (status, headers) = (response.status(), response.headers());
         if status.is_server_error() {
-            return broken(&format!("answers {}", status.as_u16()), FOR_ERROR);
+            return broken(&format!("answers {}", status.as_u16()), SERVER_ERROR_FIX);
         }
         let next = headers
             .get("location")
@@ -158,23 +164,23 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
             headers.contains_key("set-cookie") && !matches!(status.as_u16(), 301 | 308);
         match next.filter(|next| site_of(next) == site_of(page) && !may_need_cookie) {
             Some(next) => url = next,
-            None => return Outcome::Answered,
+            None => return SiteCheckResult::Reachable,
         }
     }
-    broken(LOOP, FOR_LOOP)
+    broken(REDIRECT_LOOP_MESSAGE, REDIRECT_LOOP_FIX)
 }
 
 /// Asks for a page whose certificate this machine does not trust. The request has no secret, and a good answer proves nothing.
-async fn ask_unverified(page: &Url) -> Option<VisitResponse> {
+async fn request_unverified(page: &Url) -> Option<VisitResponse> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();
-    let question = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
+    let request = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
     let visitor = VisitClient {
         authority,
-        options: question,
+        options: request,
         site: None,
         user: None,
-        timeout: ANSWERED_WITHIN,
+        timeout: RESPONSE_TIMEOUT,
     };
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
 }

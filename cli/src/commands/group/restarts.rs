@@ -15,27 +15,27 @@ use baton_rollout::cluster::command::RolloutOperation;
 use baton_rollout::cluster::document::preview::ChangePreview;
 use tokio::time::sleep;
 
-use super::change::Proposal;
-use super::consent::listed;
-use super::remove::wait_for_servers;
-use crate::options::shared::Shared;
-use crate::provision::preparation::RELOAD_PAUSE;
-use crate::provision::settings::{LOOK_EVERY, view_of};
-use crate::terminal::output::tell_line;
+use super::change::ChangeProposal;
+use super::consent::join_names;
+use super::remove::await_stopped;
+use crate::options::global::GlobalOptions;
+use crate::provision::servers::RELOAD_PAUSE;
+use crate::provision::settings::{POLL_INTERVAL, fetch_group};
+use crate::terminal::output::eprint_line;
 
 /// Time for the daemons to take a port for an idle slot, and for the balancers to follow.
-const ADJUSTED_WITHIN: Duration = Duration::from_secs(60);
+const ADJUST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for a daemon to start anew, and for an election.
-const RELOADED_WITHIN: Duration = Duration::from_secs(15);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Longest wait for a restart, as with `baton restart`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Lets each server take the turn that the group's document still needs. Returns the lines for a person.
-pub async fn take(
-    shared: &Shared,
-    Proposal { before, after, preview, .. }: &Proposal,
+pub async fn restart_servers(
+    globals: &GlobalOptions,
+    ChangeProposal { before, after, preview, .. }: &ChangeProposal,
 ) -> Result<Vec<String>, CommandError> {
     let (group, mut lines) = (&after.name, Vec::new());
     let has_moved = (before.port.is_some() && before.port != after.port)
@@ -45,18 +45,18 @@ pub async fn take(
         return Ok(lines);
     }
     // Without a difference, the order has asked no server.
-    let first = if is_same { work_left(shared, group).await? } else { preview.clone() };
+    let first = if is_same { remaining_work(globals, group).await? } else { preview.clone() };
     if first.restarts.is_empty() && first.leaves.is_empty() && first.adjusts.is_empty() {
         return Ok(lines);
     }
     let mut restarted = BTreeSet::new();
-    finish_rollout(shared, group, has_moved).await?;
+    finish_rollout(globals, group, has_moved).await?;
     loop {
-        let left = adjusted(shared, group, &first.silent).await?;
+        let left = await_adjusted(globals, group, &first.silent).await?;
         let Some(server) = left.leaves.first().or(left.restarts.first()).cloned() else { break };
-        let view = view_of(shared, group).await?;
+        let view = fetch_group(globals, group).await?;
         if !restarted.insert(server.clone()) {
-            return Err(unfinished(
+            return Err(unfinished_error(
                 group,
                 &format!("{server} has restarted, and has not followed: baton doctor"),
             ));
@@ -65,7 +65,7 @@ pub async fn take(
         let is_whole = left.leaves.is_empty()
             && left.restarts.len() == view.counted
             && view.settings.pending.is_empty();
-        tell_line(&match is_whole {
+        eprint_line(&match is_whole {
             true => format!("the servers of {group} restart in turn, for the change of a port"),
             false if left.leaves.is_empty() => {
                 format!("{server} restarts, for the change of a port")
@@ -73,17 +73,18 @@ pub async fn take(
             false => format!("{server} is drained, and leaves {group}"),
         });
         let started =
-            baton_deploy::restart(&shared.context(), group, (!is_whole).then_some(server)).await;
-        follow(
-            shared,
+            baton_deploy::restart(&globals.client_context(), group, (!is_whole).then_some(server))
+                .await;
+        await_rollout(
+            globals,
             group,
-            started.map_err(|failed| unfinished(group, &failed.message))?.rollout,
+            started.map_err(|failed| unfinished_error(group, &failed.message))?.rollout,
         )
         .await?;
     }
-    let running = wait_for_servers(&shared.client(), group).await?;
+    let running = await_stopped(&globals.client(), group).await?;
     if !first.leaves.is_empty() {
-        await_reloads(shared, &first.leaves).await;
+        await_reloads(globals, &first.leaves).await;
     }
     lines.extend(first.leaves.iter().map(|server| match running.contains(server.as_str()) {
         true => format!(
@@ -95,94 +96,98 @@ pub async fn take(
     let ports = Vec::from_iter(after.port.iter().chain(&after.second_port).map(u16::to_string))
         .join(" and ");
     lines.extend(
-        (!moved.is_empty()).then(|| format!("{group} has port {ports} on {}", listed(&moved))),
+        (!moved.is_empty()).then(|| format!("{group} has port {ports} on {}", join_names(&moved))),
     );
     Ok(lines)
 }
 
 /// Waits for the daemons that start anew without the group. Until then, `baton status` would miss them.
-async fn await_reloads(shared: &Shared, servers: &BTreeSet<NodeName>) {
+async fn await_reloads(globals: &GlobalOptions, servers: &BTreeSet<NodeName>) {
     sleep(RELOAD_PAUSE).await;
-    let (began, is_missed) = (Instant::now(), |silent: Vec<String>| {
-        servers.iter().any(|server| silent.contains(&server.to_string()))
+    let (start, is_any_unreachable) = (Instant::now(), |unreachable: Vec<String>| {
+        servers.iter().any(|server| unreachable.contains(&server.to_string()))
     });
-    while began.elapsed() < RELOADED_WITHIN
-        && shared
+    while start.elapsed() < RELOAD_TIMEOUT
+        && globals
             .client()
             .status()
             .await
             .ok()
             .and_then(|status| status.silent)
-            .is_none_or(is_missed)
+            .is_none_or(is_any_unreachable)
     {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn unfinished(group: &GroupName, why: &str) -> CommandError {
+fn unfinished_error(group: &GroupName, reason: &str) -> CommandError {
     CommandError {
         exit: Exit::Paused,
         message: format!(
-            "{group} has the new settings, and not all its servers have followed: {why}\nThen repeat this command, or set the old value again"
+            "{group} has the new settings, and not all its servers have followed: {reason}\nThen repeat this command, or set the old value again"
         ),
     }
 }
 
 /// Returns what the present document still asks of the servers.
-async fn work_left(shared: &Shared, group: &GroupName) -> Result<ChangePreview, CommandError> {
-    let DocumentView { document, generation, .. } = shared.client().document(group).await?;
-    shared.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
+async fn remaining_work(
+    globals: &GlobalOptions,
+    group: &GroupName,
+) -> Result<ChangePreview, CommandError> {
+    let DocumentView { document, generation, .. } = globals.client().document(group).await?;
+    globals.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
 }
 
 /// Returns that once the idle slots and the balancers have followed. Daemons start anew meanwhile, also the one here.
-async fn adjusted(
-    shared: &Shared,
+async fn await_adjusted(
+    globals: &GlobalOptions,
     group: &GroupName,
-    silent: &BTreeSet<NodeName>,
+    unreachable: &BTreeSet<NodeName>,
 ) -> Result<ChangePreview, CommandError> {
-    let (began, mut is_told) = (Instant::now(), false);
+    let (start, mut is_reported) = (Instant::now(), false);
     loop {
-        let is_late = began.elapsed() > ADJUSTED_WITHIN;
-        let obstacle = match work_left(shared, group).await {
-            Ok(left) if left.adjusts.is_empty() && left.silent.is_subset(silent) => {
+        let is_late = start.elapsed() > ADJUST_TIMEOUT;
+        let blocker = match remaining_work(globals, group).await {
+            Ok(left) if left.adjusts.is_empty() && left.silent.is_subset(unreachable) => {
                 // The restart itself names a lasting obstacle.
-                let plan = fetch(&shared.client(), group, None).await;
-                let is_alone = view_of(shared, group).await.is_ok_and(|view| view.limit.is_none());
+                let plan = fetch(&globals.client(), group, None).await;
+                let is_alone =
+                    fetch_group(globals, group).await.is_ok_and(|view| view.limit.is_none());
                 match plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked) {
-                    Some(obstacle) if !is_late && !is_alone => obstacle,
+                    Some(blocker) if !is_late && !is_alone => blocker,
                     _ => return Ok(left),
                 }
             }
             Ok(left) => {
                 format!(
                     "the change has not arrived on {}. There, see: journalctl -u baton",
-                    listed(left.adjusts.union(&left.silent))
+                    join_names(left.adjusts.union(&left.silent))
                 )
             }
             Err(failed) => failed.message,
         };
         if is_late {
-            return Err(unfinished(group, &obstacle));
+            return Err(unfinished_error(group, &blocker));
         }
-        if began.elapsed() > RELOADED_WITHIN && !std::mem::replace(&mut is_told, true) {
-            tell_line(&format!("{group} waits: {obstacle}"));
+        if start.elapsed() > RELOAD_TIMEOUT && !std::mem::replace(&mut is_reported, true) {
+            eprint_line(&format!("{group} waits: {blocker}"));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for the rollout under way. A restart that a wrong port has stopped goes on once that `is_corrected`.
 async fn finish_rollout(
-    shared: &Shared,
+    globals: &GlobalOptions,
     group: &GroupName,
     is_corrected: bool,
 ) -> Result<(), CommandError> {
-    if view_of(shared, group).await?.rollout.is_none_or(|state| state.is_finished()) {
+    if fetch_group(globals, group).await?.rollout.is_none_or(|state| state.is_finished()) {
         return Ok(());
     }
-    let rollout = shared.client().rollout(group, &Default::default()).await?;
+    let rollout = globals.client().rollout(group, &Default::default()).await?;
     if is_corrected && rollout.restart && rollout.phase == RolloutState::Paused {
-        shared
+        globals
             .client()
             .steer(
                 group,
@@ -190,27 +195,29 @@ async fn finish_rollout(
             )
             .await?;
     }
-    let began = Instant::now();
+    let start = Instant::now();
     while is_corrected
-        && began.elapsed() < ADJUSTED_WITHIN
-        && view_of(shared, group)
+        && start.elapsed() < ADJUST_TIMEOUT
+        && fetch_group(globals, group)
             .await
             .map_or(true, |view| view.rollout == Some(RolloutState::Blocked))
     {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
-    follow(shared, group, Some(rollout.id)).await
+    await_rollout(globals, group, Some(rollout.id)).await
 }
 
-async fn follow(
-    shared: &Shared,
+async fn await_rollout(
+    globals: &GlobalOptions,
     group: &GroupName,
     rollout: Option<String>,
 ) -> Result<(), CommandError> {
-    if wait_silently(&shared.context(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done {
+    if wait_silently(&globals.client_context(), group, rollout, RESTART_TIMEOUT).await?
+        == Exit::Done
+    {
         return Ok(());
     }
     let reason =
-        shared.client().rollout(group, &Default::default()).await?.reason.unwrap_or_default();
-    Err(unfinished(group, &format!("{reason}\nFor more: baton rollout show -g {group}")))
+        globals.client().rollout(group, &Default::default()).await?.reason.unwrap_or_default();
+    Err(unfinished_error(group, &format!("{reason}\nFor more: baton rollout show -g {group}")))
 }

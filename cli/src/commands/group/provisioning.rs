@@ -16,42 +16,42 @@ use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
 use super::builder;
-use super::change::{Change, Proposal, Source};
-use super::consent::{has_work, listed};
+use super::change::{ChangeProposal, ChangeSource, GroupChange};
+use super::consent::{has_work, join_names};
 use crate::laptop::relay;
-use crate::options::domain::certificate_among;
-use crate::options::group::{OWN_GROUP, other_service};
-use crate::options::shared::Shared;
-use crate::provision::lines::{LineSource, is_silent};
-use crate::provision::preparation::{self, Server};
-use crate::provision::removal::undo_on;
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::tell_line;
+use crate::options::domain::fetch_certificate;
+use crate::options::global::GlobalOptions;
+use crate::options::group::{NEW_GROUP_HINT, other_service};
+use crate::provision::removal::undo_on_servers;
+use crate::provision::servers::{self, ProvisionTarget};
+use crate::provision::snippets::{GroupSnippets, is_unreachable};
+use crate::ssh::steps::MeshHandle;
+use crate::terminal::output::eprint_line;
 
 /// Change to which a person has agreed.
-pub struct Prepared {
-    proposal: Proposal,
+pub struct ProvisionedChange {
+    proposal: ChangeProposal,
     /// Lines that the mesh is to store.
-    pub lines: Option<ConfigSnippets>,
+    pub snippets: Option<ConfigSnippets>,
 }
 
-impl Prepared {
+impl ProvisionedChange {
     /// Names the command that cleans up on each server that has lost a role.
-    pub fn warn_of_setups(&self, purpose: &'static str) {
+    pub fn warn_about_leftovers(&self, purpose: &'static str) {
         let group = &self.proposal.after.name;
-        for name in self.proposal.former() {
+        for name in self.proposal.servers_losing_roles() {
             let fix = Fix::undo_preparation(group).on(name.as_str()).hint(purpose);
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: {name} keeps its setup for {group}; {}",
-                fix.to_text(relay::reader())
+                fix.to_text(relay::shell_context())
             ));
         }
     }
 }
 
-impl Proposal {
+impl ChangeProposal {
     /// Returns the servers that lose a role for which root has prepared them.
-    fn former(&self) -> BTreeSet<NodeName> {
+    fn servers_losing_roles(&self) -> BTreeSet<NodeName> {
         let Self { before, after, preview, .. } = self;
         let mut former = &before.balancers - &after.balancers;
         former.extend(
@@ -93,40 +93,39 @@ impl Proposal {
     }
 
     /// Returns those that answer, and still lack some of it.
-    pub fn unprepared(&self, status: &MeshStatus) -> BTreeSet<NodeName> {
+    pub fn unprovisioned(&self, status: &MeshStatus) -> BTreeSet<NodeName> {
         self.roles()
             .into_keys()
             .filter(|name| {
-                !self.preview.prepared.contains(name) && !is_silent(status, name.as_str())
+                !self.preview.prepared.contains(name) && !is_unreachable(status, name.as_str())
             })
             .collect_set()
     }
 }
 
-impl Change {
+impl GroupChange {
     /// Gets the person's consent, and prepares the servers.
-    pub async fn prepare(
+    pub async fn provision(
         &mut self,
-        shared: &Shared,
-        mesh: &Mesh,
-    ) -> Result<Prepared, CommandError> {
-        let (own, status, group) =
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+    ) -> Result<ProvisionedChange, CommandError> {
+        let (snippets, status, group) =
             (self.options.site.files.lines.read()?, mesh.status().await?, &self.group.clone());
         // A new machine gets its name only when it joins.
-        let host = self
-            .options
-            .builder
-            .take_if(|host| host != builder::NONE && self.approval.consent.prepares());
+        let host = self.options.builder.take_if(|host| {
+            host != builder::NO_BUILDER && self.approval.consent.should_provision()
+        });
         let mut proposal = self.propose(mesh, &status).await?;
         self.check_project(&proposal, &status)?;
-        if self.lacks_site(&proposal, &status) {
-            (self.options.default_server, self.is_default_chosen) = (Some(true), true);
+        if self.needs_default_site(&proposal, &status) {
+            (self.options.default_server, self.is_default_server_implied) = (Some(true), true);
             proposal = self.propose(mesh, &status).await?;
         }
-        let Proposal { before, after, preview, .. } = &proposal;
+        let ChangeProposal { before, after, preview, .. } = &proposal;
         let mut blueprint = GroupBlueprint {
             settings: SettingsView::for_provisioning(after),
-            snippets: own.clone(),
+            snippets: snippets.clone(),
             groups: Some(
                 status.groups.iter().filter_map(|view| view.name.parse().ok()).collect_set(),
             ),
@@ -136,13 +135,13 @@ impl Change {
                 .any(|removal| matches!(removal, RemovedItem::TakenDomain(..))),
             ..GroupBlueprint::default()
         };
-        let source = LineSource { shared, mesh, status: &status, group };
-        if let Some(lines) = &own {
+        let source = GroupSnippets { shared: globals, mesh, status: &status, group };
+        if let Some(lines) = &snippets {
             source.check(&blueprint, lines).await?;
         }
-        let mut agreement = self.agreement(&proposal, own.as_ref())?;
+        let mut agreement = self.agreement(&proposal, snippets.as_ref())?;
         if proposal.generation > 0 {
-            agreement.rest_on(mesh, group, proposal.generation);
+            agreement.pin_generation(mesh, group, proposal.generation);
         }
         let host = host.or_else(|| {
             after
@@ -151,25 +150,26 @@ impl Change {
                 .filter(|_| after.builder != before.builder)
                 .map(NodeName::to_string)
         });
-        if !self.approval.consent.prepares() {
-            let lacking = proposal.unprepared(&status);
-            if self.is_file() && has_work(preview) && !lacking.is_empty() {
+        if !self.approval.consent.should_provision() {
+            let missing = proposal.unprovisioned(&status);
+            if self.is_file() && has_work(preview) && !missing.is_empty() {
                 return Err(CommandError::refused(format!(
                     "nothing was changed, because these servers are not prepared for this file: {}. Run there: baton server prepare --file FILE",
-                    listed(&lacking)
+                    join_names(&missing)
                 )));
             }
-            preparation::prepare(
-                shared,
+            servers::provision(
+                globals,
                 Vec::new(),
                 |_| blueprint.request(group, GroupRole::default()),
                 agreement,
             )
             .await?;
-            return Ok(Prepared { proposal, lines: own });
+            return Ok(ProvisionedChange { proposal, snippets });
         }
-        let mut roles = self.concerned(&proposal, &status);
-        if own.is_none() && roles.values().any(|role| !blueprint.snippet_targets(*role).is_empty())
+        let mut roles = self.affected_roles(&proposal, &status);
+        if snippets.is_none()
+            && roles.values().any(|role| !blueprint.snippet_targets(*role).is_empty())
         {
             let new = GroupRole {
                 serves: !after.servers.is_subset(&before.servers),
@@ -178,19 +178,19 @@ impl Change {
             };
             blueprint.snippets = match blueprint.snippet_targets(new) {
                 parts if status.group(group).is_some() && !parts.is_empty() => {
-                    source.for_newcomers(&parts, &agreement).await?
+                    source.for_new_servers(&parts, &agreement).await?
                 }
                 _ => source.stored().await?,
             };
         }
         // Ansible and the like run this command on a server, which has no login on the others.
-        let is_renewed = shared.laptop.is_some()
+        let must_reprovision = globals.laptop.is_some()
             || self.options.kind.is_some()
-            || self.options.outer.are_given()
-            || self.options.site.are_given()
+            || self.options.outer.is_any_set()
+            || self.options.site.is_any_set()
             || blueprint.snippets.is_some();
-        roles.retain(|name, _| is_renewed || !preview.prepared.contains(name));
-        blueprint.certificate = self.options.site.bundle()?;
+        roles.retain(|name, _| must_reprovision || !preview.prepared.contains(name));
+        blueprint.certificate = self.options.site.read_certificate()?;
         if after.own_certificate
             && blueprint.certificate.is_none()
             && roles.values().any(|role| role.has_domains)
@@ -202,21 +202,21 @@ impl Change {
                     .balancers
                     .iter()
                     .map(NodeName::to_string)
-                    .filter(|name| !is_silent(&status, name)),
+                    .filter(|name| !is_unreachable(&status, name)),
             );
-            blueprint.certificate = certificate_among(shared, group, others.iter()).await;
+            blueprint.certificate = fetch_certificate(globals, group, others.iter()).await;
         }
-        let mut servers = self.enter(shared, mesh, &roles).await?;
-        let present = after
+        let mut servers = self.log_in(globals, mesh, &roles).await?;
+        let current_builder = after
             .builder
             .as_ref()
             .filter(|_| self.options.kind.is_some() || after.kind != before.kind)
             .map(NodeName::as_str);
-        let (mut builder, newcomer) = match host.as_deref().or(present) {
-            Some(host) => builder::enter(shared, mesh, group, host).await?,
+        let (mut builder, newcomer) = match host.as_deref().or(current_builder) {
+            Some(host) => builder::log_in(globals, mesh, group, host).await?,
             None => (None, None),
         };
-        let request = |server: &Server, builder: Option<&Server>| {
+        let request = |server: &ProvisionTarget, builder: Option<&ProvisionTarget>| {
             let role = roles
                 .iter()
                 .find(|(name, _)| name.as_str() == server.name)
@@ -231,47 +231,45 @@ impl Change {
             )
         };
         if let Some(newcomer) = newcomer {
-            let of_builder =
+            let builder_requests =
                 [blueprint.request(group, GroupRole { builds: true, ..GroupRole::default() })];
             let members =
                 servers.iter().map(|server| (server.clone(), request(server, None))).collect();
-            agreement.ask_first(members, (&newcomer, &of_builder), None).await?;
-            builder = Some(builder::admit(shared, mesh, newcomer).await?);
+            agreement.confirm_in_advance(members, (&newcomer, &builder_requests), None).await?;
+            builder = Some(builder::admit(globals, mesh, newcomer).await?);
         }
         servers.extend(
             builder
                 .clone()
                 .filter(|builder| roles.keys().all(|name| name.as_str() != builder.name)),
         );
-        preparation::prepare(
-            shared,
-            servers,
-            |server| request(server, builder.as_ref()),
-            agreement,
-        )
-        .await?;
+        servers::provision(globals, servers, |server| request(server, builder.as_ref()), agreement)
+            .await?;
         if let Some(builder) = builder.filter(|_| host.is_some()) {
-            builder::authorize(shared, mesh, group, &builder).await?;
+            builder::authorize(globals, mesh, group, &builder).await?;
             self.options.builder = Some(builder.name);
         }
-        Ok(Prepared { proposal, lines: own })
+        Ok(ProvisionedChange { proposal, snippets })
     }
 
     /// Refuses a `group create` by which a second project would change the group of the first one, so that its domain shows that one.
     fn check_project(
         &self,
-        Proposal { before, after, .. }: &Proposal,
+        ChangeProposal { before, after, .. }: &ChangeProposal,
         status: &MeshStatus,
     ) -> Result<(), CommandError> {
-        let site = |it: &GroupDocument| (it.domains.clone(), it.port, it.kind);
-        let is_meant = matches!(self.source, Source::Create) && site(before) != site(after);
-        let (Some(service), group) = (relay::project_service().filter(|_| is_meant), &self.group)
+        let site =
+            |document: &GroupDocument| (document.domains.clone(), document.port, document.kind);
+        let changes_site =
+            matches!(self.source, ChangeSource::Create) && site(before) != site(after);
+        let (Some(service), group) =
+            (relay::project_service().filter(|_| changes_site), &self.group)
         else {
             return Ok(());
         };
         other_service(&status.groups, group, &service).map_or(Ok(()), |other| {
             Err(CommandError::refused(format!(
-                "{group} runs {other}, and this project is {service}. {OWN_GROUP}. To change {group}: baton group set {group}"
+                "{group} runs {other}, and this project is {service}. {NEW_GROUP_HINT}. To change {group}: baton group set {group}"
             )))
         })
     }
@@ -279,13 +277,17 @@ impl Change {
     /// Returns whether the command names the first balancers of a group, and no site could lead from there to the group.
     ///
     /// A later balancer gets no site unasked, because the site of a person on the earlier ones may close paths.
-    fn lacks_site(&self, Proposal { after, preview, .. }: &Proposal, status: &MeshStatus) -> bool {
+    fn needs_default_site(
+        &self,
+        ChangeProposal { after, preview, .. }: &ChangeProposal,
+        status: &MeshStatus,
+    ) -> bool {
         let is_first = status.group(&self.group).is_none_or(|view| {
             view.watchers.is_empty() && view.front.off.is_empty() && view.front.lost.is_empty()
         });
         let has_port_80 = after.port == Some(80) && !after.balancers.is_disjoint(&after.servers);
         is_first
-            && self.approval.consent.prepares()
+            && self.approval.consent.should_provision()
             && self.options.default_server.is_none()
             && !self.options.balancers().is_empty()
             && after.balancers.is_subset(&preview.bare)
@@ -295,65 +297,69 @@ impl Change {
     }
 
     /// Returns the servers whose preparation the command is about, each with those of its roles.
-    fn concerned(&self, proposal: &Proposal, status: &MeshStatus) -> BTreeMap<NodeName, GroupRole> {
-        let (options, Proposal { before, after, preview, .. }) = (&self.options, proposal);
-        let (mut roles, has_lines) = (proposal.roles(), options.site.files.lines.is_given());
+    fn affected_roles(
+        &self,
+        proposal: &ChangeProposal,
+        status: &MeshStatus,
+    ) -> BTreeMap<NodeName, GroupRole> {
+        let (options, ChangeProposal { before, after, preview, .. }) = (&self.options, proposal);
+        let (mut roles, has_snippets) = (proposal.roles(), options.site.files.lines.is_given());
         let has_nginx = !after.behind.is_empty() || after.kind.is_some_and(GroupKind::is_site);
         roles.retain(|name, role| {
-            let is_due =
-                self.is_file() || (options.concern_setup() && !preview.prepared.contains(name));
+            let is_due = self.is_file()
+                || (options.affects_provisioning() && !preview.prepared.contains(name));
             role.serves &= is_due
                 || options.servers.contains(name)
                 || options.kind.is_some()
-                || options.outer.are_given()
-                || (has_lines && has_nginx);
+                || options.outer.is_any_set()
+                || (has_snippets && has_nginx);
             role.has_domains &= is_due
                 || options.balancers().contains(name)
-                || options.site.are_given()
-                || has_lines;
+                || options.site.is_any_set()
+                || has_snippets;
             let is_known = before.servers.contains(name)
                 || before.balancers.contains(name)
                 || preview.joined.contains(name);
-            let is_concerned = role.serves || role.has_domains;
-            let is_away = is_concerned
+            let is_affected = role.serves || role.has_domains;
+            let is_unreachable = is_affected
                 && is_known
-                && is_silent(status, name.as_str())
+                && is_unreachable(status, name.as_str())
                 && !preview.prepared.contains(name);
             let is_off = status
                 .group(&self.group)
                 .is_some_and(|view| view.front.off.contains(&name.to_string()));
             // A silent balancer may still have users, who must not miss a domain.
-            let is_skipped = is_away && (is_off || !role.has_domains);
+            let is_skipped = is_unreachable && (is_off || !role.has_domains);
             if is_skipped {
-                tell_line(&format!(
+                eprint_line(&format!(
                     "warning: {name} is {}. Repeat this command when it is back",
                     if is_off { "off" } else { "silent" }
                 ));
             }
-            is_concerned && !is_skipped
+            is_affected && !is_skipped
         });
         roles
     }
 
-    async fn enter(
+    async fn log_in(
         &self,
-        shared: &Shared,
-        mesh: &Mesh,
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
         roles: &BTreeMap<NodeName, GroupRole>,
-    ) -> Result<Vec<Server>, CommandError> {
+    ) -> Result<Vec<ProvisionTarget>, CommandError> {
         let members = Vec::from_iter(
             roles.iter().filter(|(_, role)| role.serves).map(|(name, _)| name.clone()),
         );
-        let mut servers = preparation::members(shared, mesh, &self.group, &members).await?;
+        let mut servers = servers::connect_members(globals, mesh, &self.group, &members).await?;
         for name in roles.keys().filter(|name| !members.contains(name)).map(NodeName::to_string) {
-            let access = preparation::enter(shared, &name).await.map_err(|failed| CommandError {
+            let access = servers::connect(globals, &name).await.map_err(|failed| CommandError {
                 message: format!(
                     "{}\nIf it is dead: baton server off {name}. Without ssh, run baton server prepare -g {} --domain … on each balancer, and add --prepared here",
                     failed.message, self.group
                 ),
                 ..failed
             })?;
-            servers.push(Server { name, access, reloads: false });
+            servers.push(ProvisionTarget { name, access, needs_reload: false });
         }
         Ok(servers)
     }
@@ -361,47 +367,52 @@ impl Change {
     /// Closes the port that a site has given up, and undoes the preparation for the roles that servers have lost.
     pub async fn clean_up(
         &self,
-        shared: &Shared,
-        mesh: &Mesh,
-        prepared: Prepared,
+        globals: &GlobalOptions,
+        mesh: &MeshHandle,
+        provisioned: ProvisionedChange,
     ) -> Result<(), CommandError> {
-        let proposal = &prepared.proposal;
-        let (group, Proposal { before, after, preview, .. }) = (&self.group, proposal);
-        let former = proposal.former();
+        let proposal = &provisioned.proposal;
+        let (group, ChangeProposal { before, after, preview, .. }) = (&self.group, proposal);
+        let former = proposal.servers_losing_roles();
         let has_moved = after.kind.is_some_and(GroupKind::is_site)
             && (!preview.restarts.is_empty()
                 || before.port.is_some_and(|port| after.port != Some(port)));
-        if !self.approval.consent.prepares() {
-            prepared.warn_of_setups("to remove it");
+        if !self.approval.consent.should_provision() {
+            provisioned.warn_about_leftovers("to remove it");
             return Ok(());
         }
         if former.is_empty() && !has_moved {
             return Ok(());
         }
         let status = mesh.status().await?;
-        undo_on(shared, &status, group, &former.iter().map(NodeName::to_string).collect_set())
-            .await;
+        undo_on_servers(
+            globals,
+            &status,
+            group,
+            &former.iter().map(NodeName::to_string).collect_set(),
+        )
+        .await;
         let sites = Vec::from_iter(
             after
                 .servers
                 .union(&preview.joined)
-                .filter(|name| has_moved && !is_silent(&status, name.as_str()))
+                .filter(|name| has_moved && !is_unreachable(&status, name.as_str()))
                 .cloned(),
         );
-        let servers = preparation::members(shared, mesh, group, &sites)
+        let servers = servers::connect_members(globals, mesh, group, &sites)
             .await?
             .into_iter()
-            .map(|server| Server { reloads: false, ..server });
+            .map(|server| ProvisionTarget { needs_reload: false, ..server });
         let request = GroupBlueprint {
             settings: SettingsView::for_provisioning(after),
             ..GroupBlueprint::default()
         }
         .request(group, GroupRole { serves: true, ..GroupRole::default() });
-        preparation::prepare(
-            shared,
+        servers::provision(
+            globals,
             servers.collect(),
             |_| request.clone(),
-            self.approval.consent.given.agreement(None).given(),
+            self.approval.consent.given.confirmation(None).confirmed(),
         )
         .await
         .map(drop)

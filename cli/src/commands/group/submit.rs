@@ -16,38 +16,38 @@ use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::settings::definition::GroupKind;
 use tokio::time::sleep;
 
-use super::change::{Change, Proposal, Source, check_front};
-use super::consent::listed;
-use super::turns;
-use crate::options::behind::next_step;
-use crate::options::shared::Shared;
-use crate::provision::settings::{LOOK_EVERY, await_joined, await_serving, view_of};
-use crate::provision::{balancers, proxies};
-use crate::terminal::output::{Format, tell_line};
+use super::change::{ChangeProposal, ChangeSource, GroupChange, check_frontend};
+use super::consent::join_names;
+use super::restarts;
+use crate::options::external_balancer::setup_instructions;
+use crate::options::global::GlobalOptions;
+use crate::provision::settings::{POLL_INTERVAL, await_joined, await_serving, fetch_group};
+use crate::provision::{balancers, proxy_trust};
+use crate::terminal::output::{OutputFormat, eprint_line};
 
 /// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
-const RELOADED_AFTER: Duration = Duration::from_secs(3);
+const RELOAD_DELAY: Duration = Duration::from_secs(3);
 
 /// Attempts to edit a document that others change at the same time.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Change that the mesh has made.
-pub struct Applied {
-    pub proposal: Proposal,
+pub struct AppliedChange {
+    pub proposal: ChangeProposal,
     /// Settings before it, if the group existed.
-    pub earlier: Option<SettingsView>,
+    pub previous_settings: Option<SettingsView>,
     /// Number of servers that were in service then.
-    pub served: Option<usize>,
+    pub serving_before: Option<usize>,
     /// Results for a person.
     pub lines: Vec<String>,
 }
 
-impl Change {
-    pub async fn order(&self, shared: &Shared) -> Result<Applied, CommandError> {
-        let (group, options, client) = (&self.group, &self.options, shared.client());
-        let view = view_of(shared, group).await.ok();
+impl GroupChange {
+    pub async fn submit(&self, globals: &GlobalOptions) -> Result<AppliedChange, CommandError> {
+        let (group, options, client) = (&self.group, &self.options, globals.client());
+        let view = fetch_group(globals, group).await.ok();
         // The service is no part of the document, and its refusal must leave the group as it is.
-        if let Source::Set(policy, _) = &self.source
+        if let ChangeSource::Set(policy, _) = &self.source
             && policy.service.is_some()
         {
             let change =
@@ -57,19 +57,24 @@ impl Change {
         let mut attempts = 1..ATTEMPTS_MAX;
         let proposal = loop {
             let DocumentView { document: before, generation, .. } = client.document(group).await?;
-            let after = self.applied_to(&before)?;
-            check_front(view.as_ref(), &before, &after)?;
+            let after = self.apply_to(&before)?;
+            check_frontend(view.as_ref(), &before, &after)?;
             match self
-                .replace(shared, before, after, self.approval.seen_generation.unwrap_or(generation))
+                .replace_document(
+                    globals,
+                    before,
+                    after,
+                    self.approval.seen_generation.unwrap_or(generation),
+                )
                 .await
             {
                 Err(failed) if failed.exit == Exit::Conflict && attempts.next().is_some() => {
-                    sleep(LOOK_EVERY).await
+                    sleep(POLL_INTERVAL).await
                 }
                 replaced => break replaced?,
             }
         };
-        let (Proposal { before, after, preview, .. }, mut lines) = (&proposal, Vec::new());
+        let (ChangeProposal { before, after, preview, .. }, mut lines) = (&proposal, Vec::new());
         if options.forgets_balancers() {
             client.forget_balancers(group, &AdminRequest { person: user_name() }).await?;
         }
@@ -78,7 +83,7 @@ impl Change {
         };
         let is_reloaded = !preview.creates && layout(before) != layout(after);
         if is_reloaded {
-            sleep(RELOADED_AFTER).await;
+            sleep(RELOAD_DELAY).await;
         }
         // A repeated command, too, drains no server before its successors serve.
         let is_awaited = |name: &&NodeName| {
@@ -90,10 +95,10 @@ impl Change {
                     && state != Some(&ServiceState::Quarantined))
         };
         let servers = Vec::from_iter(after.servers.iter().filter(is_awaited).cloned());
-        if is_reloaded || !servers.is_empty() || matches!(self.source, Source::Create) {
-            await_joined(shared, group, &servers).await?;
+        if is_reloaded || !servers.is_empty() || matches!(self.source, ChangeSource::Create) {
+            await_joined(globals, group, &servers).await?;
         }
-        if matches!(self.source, Source::Create) && !options.vars().is_empty() {
+        if matches!(self.source, ChangeSource::Create) && !options.vars().is_empty() {
             // The command creates, and restarts no service that runs.
             client
                 .change_settings(
@@ -107,22 +112,26 @@ impl Change {
                 )
                 .await?;
         }
-        let unset = view.as_ref().map_or_else(
+        let missing_balancers = view.as_ref().map_or_else(
             || after.balancers.clone(),
             |view| balancers::missing(view, &after.balancers),
         );
-        let fronts = Vec::from_iter(if self.is_file() {
-            &unset | &(&after.balancers - &before.balancers)
+        let frontends = Vec::from_iter(if self.is_file() {
+            &missing_balancers | &(&after.balancers - &before.balancers)
         } else {
             // An earlier command may have named a balancer that has had no nginx.
             let is_new_site = after.site.default_server && !before.site.default_server;
-            unset.into_iter().filter(|_| is_new_site).chain(options.balancers()).collect_set()
+            missing_balancers
+                .into_iter()
+                .filter(|_| is_new_site)
+                .chain(options.balancers())
+                .collect_set()
         });
-        let has_front = !fronts.is_empty()
-            || options.site.are_given()
+        let has_frontend_change = !frontends.is_empty()
+            || options.site.is_any_set()
             || before.served_domains() != after.served_domains()
             || before.site.default_server != after.site.default_server;
-        if has_front && preview.differences.is_empty() && !after.domains.is_empty() {
+        if has_frontend_change && preview.differences.is_empty() && !after.domains.is_empty() {
             // A repeated command lets each balancer look at its certificates again.
             client
                 .define_group(
@@ -135,46 +144,50 @@ impl Change {
                 )
                 .await?;
         }
-        if has_front || (!after.behind.is_empty() && (self.is_file() || options.concern_servers()))
+        if has_frontend_change
+            || (!after.behind.is_empty() && (self.is_file() || options.affects_servers()))
         {
-            lines = balancers::finish(shared, group, &fronts).await?;
+            lines = balancers::finish_setup(globals, group, &frontends).await?;
         }
         if !servers.is_empty() {
-            lines.insert(0, await_serving(shared, group, &servers).await?);
+            lines.insert(0, await_serving(globals, group, &servers).await?);
         }
-        if self.is_file() || options.concern_layout() || options.concern_servers() {
-            lines.extend(turns::take(shared, &proposal).await?);
+        if self.is_file() || options.affects_layout() || options.affects_servers() {
+            lines.extend(restarts::restart_servers(globals, &proposal).await?);
         }
-        if !fronts.is_empty() {
-            let restart =
-                proxies::apply(shared, group, !after.balancers.is_subset(&before.balancers))
-                    .await?;
+        if !frontends.is_empty() {
+            let restart = proxy_trust::restart_if_needed(
+                globals,
+                group,
+                !after.balancers.is_subset(&before.balancers),
+            )
+            .await?;
             // JSON has none of the lines.
             restart
                 .iter()
-                .filter(|_| shared.output != Format::Text)
-                .for_each(|line| tell_line(line));
+                .filter(|_| globals.output != OutputFormat::Text)
+                .for_each(|line| eprint_line(line));
             lines.extend(restart);
         }
         lines.extend(
-            self.remarks(&proposal, view.as_ref().is_some_and(|view| view.version.is_some())),
+            self.hints(&proposal, view.as_ref().is_some_and(|view| view.version.is_some())),
         );
-        Ok(Applied {
+        Ok(AppliedChange {
             proposal,
-            served: view.as_ref().and_then(|view| view.serving),
-            earlier: view.map(|view| view.settings),
+            serving_before: view.as_ref().and_then(|view| view.serving),
+            previous_settings: view.map(|view| view.settings),
             lines,
         })
     }
 
-    async fn replace(
+    async fn replace_document(
         &self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         before: GroupDocument,
         after: GroupDocument,
         generation: u64,
-    ) -> Result<Proposal, CommandError> {
-        let (client, group) = (shared.client(), &self.group);
+    ) -> Result<ChangeProposal, CommandError> {
+        let (client, group) = (globals.client(), &self.group);
         let request = |dry_run| DocumentRequest {
             dry_run,
             ..DocumentRequest::preview(after.clone(), generation)
@@ -183,24 +196,24 @@ impl Change {
         if self.is_file() || moves_site {
             let preview = client.replace_document(group, &request(true)).await?;
             if !preview.creates && preview.differences.is_empty() {
-                return Ok(Proposal { before, after, generation, preview });
+                return Ok(ChangeProposal { before, after, generation, preview });
             }
-            let closed: BTreeSet<NodeName> = &preview.restarts - &preview.prepared;
-            if moves_site && !closed.is_empty() {
+            let unprovisioned: BTreeSet<NodeName> = &preview.restarts - &preview.prepared;
+            if moves_site && !unprovisioned.is_empty() {
                 return Err(CommandError::refused(format!(
                     "the site of {group} is not prepared for the new port on {}. Run there: baton server prepare -g {group} --port {}. If you have changed the site's file, add that `listen` yourself",
-                    listed(&closed),
+                    join_names(&unprovisioned),
                     after.port.unwrap_or_default()
                 )));
             }
         }
         let preview = client.replace_document(group, &request(false)).await?;
-        Ok(Proposal { before, after, generation, preview })
+        Ok(ChangeProposal { before, after, generation, preview })
     }
 
-    fn remarks(
+    fn hints(
         &self,
-        Proposal { before, after, preview, .. }: &Proposal,
+        ChangeProposal { before, after, preview, .. }: &ChangeProposal,
         is_in_service: bool,
     ) -> Vec<String> {
         let group = &self.group;
@@ -208,20 +221,20 @@ impl Change {
             preview
                 .data
                 .iter()
-                .map(|(server, places)| format!("data stays on {server}: {}", places.join(", "))),
+                .map(|(server, paths)| format!("data stays on {server}: {}", paths.join(", "))),
         );
         lines.extend(preview.leaves.intersection(&preview.adopted).map(|server| {
             format!(
                 "the adopted unit on {server} runs on, without users. Stop and disable it there"
             )
         }));
-        if matches!(self.source, Source::Set(..))
+        if matches!(self.source, ChangeSource::Set(..))
             && !self.options.servers.is_empty()
             && !preview.joined.is_empty()
         {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: a token or node.toml keeps {} in {group}. To take such a server out, add it to --servers once, and then leave it out",
-                listed(&preview.joined)
+                join_names(&preview.joined)
             ));
         }
         let former = before.builder.as_ref().filter(|_| before.builder != after.builder);
@@ -233,7 +246,7 @@ impl Change {
             ));
         }
         if let Some(behind) = after.external_balancer().filter(|_| {
-            self.options.outer.are_given()
+            self.options.outer.is_any_set()
                 || before.external_balancer() != after.external_balancer()
         }) {
             let when = if is_in_service && before.behind.is_empty() {
@@ -241,13 +254,13 @@ impl Change {
             } else {
                 "now"
             };
-            lines.push(format!("{when}: {}", next_step(&behind)));
+            lines.push(format!("{when}: {}", setup_instructions(&behind)));
         }
-        if matches!(self.source, Source::Create)
+        if matches!(self.source, ChangeSource::Create)
             && self.options.forgets_balancers()
             && !before.balancers.is_empty()
         {
-            lines.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", listed(&before.balancers)));
+            lines.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", join_names(&before.balancers)));
         }
         let has_site = after.has_balancer_site()
             || !after.behind.is_empty()
@@ -255,14 +268,14 @@ impl Change {
         if after.site.default_server && !before.site.default_server {
             lines.push(format!(
                 "{} serves {group} by HTTP at port 80. For HTTPS: baton group set {group} --domain DOMAIN",
-                listed(&after.balancers)
+                join_names(&after.balancers)
             ));
         }
         if before.site != after.site
             && after.site != Default::default()
             && (!has_site || (!after.has_balancer_site() && !after.balancers.is_empty()))
         {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: the site's settings reach only an nginx whose site baton writes, and {group} has neither --domain nor --behind. Set them in your own balancer"
             ));
         }

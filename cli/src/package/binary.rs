@@ -10,18 +10,18 @@ use elf::abi::{EM_AARCH64, EM_X86_64, VER_FLG_WEAK};
 use elf::endian::AnyEndian;
 
 /// File of the running program, also after an upgrade has replaced it.
-pub const RUNNING: &str = "/proc/self/exe";
+pub const CURRENT_EXE: &str = "/proc/self/exe";
 
 /// Kind of processor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Processor {
+pub enum Architecture {
     X86_64,
     Arm64,
 }
 
-impl Processor {
+impl Architecture {
     /// Reads the name that `uname`, RPM or Debian has for it.
-    pub fn named(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self, String> {
         match name {
             "x86_64" | "amd64" => Ok(Self::X86_64),
             "aarch64" | "arm64" => Ok(Self::Arm64),
@@ -29,7 +29,7 @@ impl Processor {
         }
     }
 
-    pub fn in_debian(self) -> &'static str {
+    pub fn debian_name(self) -> &'static str {
         match self {
             Self::X86_64 => "amd64",
             Self::Arm64 => "arm64",
@@ -37,7 +37,7 @@ impl Processor {
     }
 }
 
-impl fmt::Display for Processor {
+impl fmt::Display for Architecture {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::X86_64 => "x86_64",
@@ -48,17 +48,17 @@ impl fmt::Display for Processor {
 
 /// Version of the GNU C library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Glibc(pub u32, pub u32);
+pub struct GlibcVersion(pub u32, pub u32);
 
-impl Glibc {
+impl GlibcVersion {
     /// Reads the first two numbers of a version such as `2.2.5`.
-    pub fn read(version: &str) -> Option<Self> {
+    pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split('.').map(str::parse);
         Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
     }
 }
 
-impl fmt::Display for Glibc {
+impl fmt::Display for GlibcVersion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}.{}", self.0, self.1)
     }
@@ -66,39 +66,39 @@ impl fmt::Display for Glibc {
 
 /// Needs of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needs {
-    pub processor: Processor,
+pub struct BinaryRequirements {
+    pub architecture: Architecture,
     /// Oldest library with which it starts; `None` if any will do, or if the package manager checks that.
-    pub glibc: Option<Glibc>,
+    pub glibc: Option<GlibcVersion>,
 }
 
 /// Content of a program file.
-pub struct Program {
+pub struct BatonBinary {
     pub bytes: Vec<u8>,
-    pub needs: Needs,
+    pub requirements: BinaryRequirements,
     /// Time of its last change, in seconds since 1970. All files of its packages get that time.
     pub modified: u64,
 }
 
-impl Program {
+impl BatonBinary {
     pub fn running() -> io::Result<Self> {
-        Self::read(Path::new(RUNNING))
+        Self::read(Path::new(CURRENT_EXE))
     }
 
     pub fn read(path: &Path) -> io::Result<Self> {
         let bytes = std::fs::read(path)?;
-        let needs = needs(&bytes).map_err(io::Error::other)?;
+        let requirements = read_requirements(&bytes).map_err(io::Error::other)?;
         let modified = path.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Ok(Self { bytes, needs, modified: modified.as_secs() })
+        Ok(Self { bytes, requirements, modified: modified.as_secs() })
     }
 }
 
-fn needs(bytes: &[u8]) -> Result<Needs, String> {
+fn read_requirements(bytes: &[u8]) -> Result<BinaryRequirements, String> {
     let broken = |error: elf::ParseError| format!("this is not a whole program: {error}");
     let file = ElfBytes::<AnyEndian>::minimal_parse(bytes).map_err(broken)?;
-    let processor = match file.ehdr.e_machine {
-        EM_X86_64 => Processor::X86_64,
-        EM_AARCH64 => Processor::Arm64,
+    let architecture = match file.ehdr.e_machine {
+        EM_X86_64 => Architecture::X86_64,
+        EM_AARCH64 => Architecture::Arm64,
         other => return Err(format!("this binary is for an unknown CPU, number {other}")),
     };
     let mut glibc = None;
@@ -108,10 +108,13 @@ fn needs(bytes: &[u8]) -> Result<Needs, String> {
         for index in 0..symbols.len() {
             let needed = versions.get_requirement(index).map_err(broken)?;
             let needed = needed.filter(|it| it.flags & VER_FLG_WEAK == 0);
-            glibc = glibc.max(needed.and_then(|it| Glibc::read(it.name.strip_prefix("GLIBC_")?)));
+            glibc = glibc.max(
+                needed
+                    .and_then(|version| GlibcVersion::parse(version.name.strip_prefix("GLIBC_")?)),
+            );
         }
     }
-    Ok(Needs { processor, glibc })
+    Ok(BinaryRequirements { architecture, glibc })
 }
 
 #[cfg(test)]
@@ -119,16 +122,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_needs_no_more_than_the_machine_that_runs_it_has() {
-        let (needs, system) =
-            (Program::running().unwrap().needs, crate::package::System::here().unwrap());
-        assert_eq!(needs.processor, system.processor);
-        assert!(Some(Glibc(2, 17)) <= needs.glibc && needs.glibc <= system.glibc, "{needs:?}");
+    fn this_machine_meets_the_running_binarys_requirements() {
+        let (requirements, system) = (
+            BatonBinary::running().unwrap().requirements,
+            crate::package::ServerPlatform::detect_local().unwrap(),
+        );
+        assert_eq!(requirements.architecture, system.architecture);
+        assert!(
+            Some(GlibcVersion(2, 17)) <= requirements.glibc && requirements.glibc <= system.glibc,
+            "{requirements:?}"
+        );
     }
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        assert!(Glibc::read("2.2.5") < Glibc::read("2.17"));
-        assert_eq!(Glibc::read("PRIVATE"), None);
+        assert!(GlibcVersion::parse("2.2.5") < GlibcVersion::parse("2.17"));
+        assert_eq!(GlibcVersion::parse("PRIVATE"), None);
     }
 }

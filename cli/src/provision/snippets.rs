@@ -12,29 +12,29 @@ use baton_provision::provisioning::snippets::display_text;
 use baton_provision::provisioning::{GroupBlueprint, GroupRole};
 use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
-use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Agreement};
-use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::{is_accepted, printable, tell_line};
+use crate::options::global::GlobalOptions;
+use crate::provision::servers::{self, ProvisionConfirmation};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::terminal::output::{confirm_offer, eprint_line, printable};
 
 /// Servers that are asked for the lines, if the first one cannot read them.
-const ASKED_MAX: usize = 3;
+const FALLBACK_SERVERS_MAX: usize = 3;
 
 /// Group whose lines a command needs.
 #[derive(Clone, Copy)]
-pub struct LineSource<'a> {
-    pub shared: &'a Shared,
-    pub mesh: &'a Mesh,
+pub struct GroupSnippets<'a> {
+    pub shared: &'a GlobalOptions,
+    pub mesh: &'a MeshHandle,
     pub status: &'a MeshStatus,
     pub group: &'a GroupName,
 }
 
-impl LineSource<'_> {
+impl GroupSnippets<'_> {
     /// Refuses a person's lines before any server is changed, if the mesh would not store them or no server would read them.
     pub async fn check(
         self,
         blueprint: &GroupBlueprint,
-        lines: &ConfigSnippets,
+        snippets: &ConfigSnippets,
     ) -> Result<(), CommandError> {
         if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
             return Err(CommandError::refused(
@@ -43,7 +43,7 @@ impl LineSource<'_> {
         }
         let read =
             blueprint.snippet_targets(GroupRole { serves: true, has_domains: true, builds: false });
-        if let Some(part) = lines.targets().difference(&read).next() {
+        if let Some(part) = snippets.targets().difference(&read).next() {
             return Err(CommandError::refused(format!(
                 "--lines: no server of {} would read {}",
                 self.group,
@@ -57,12 +57,12 @@ impl LineSource<'_> {
         }
         for (part, directory) in [(SnippetTarget::Domain, "domain"), (SnippetTarget::Site, "site")]
         {
-            let files = lines.for_targets(&[part].into()).0;
+            let files = snippets.for_targets(&[part].into()).0;
             let is_read = |path: &String| {
                 path.ends_with(".conf")
                     || (part == SnippetTarget::Domain && path.ends_with(".location"))
             };
-            let is_named = |path: &String| {
+            let is_referenced = |path: &String| {
                 files.values().any(|text| {
                     text.0.contains(&format!(
                         "baton-{directory}/{}{}",
@@ -71,8 +71,8 @@ impl LineSource<'_> {
                     ))
                 })
             };
-            for path in files.keys().filter(|path| !is_read(path) && !is_named(path)) {
-                tell_line(&format!(
+            for path in files.keys().filter(|path| !is_read(path) && !is_referenced(path)) {
+                eprint_line(&format!(
                     "warning: nginx reads only *.conf, and no line names {path} as /etc/nginx/baton-{directory}/{}{}",
                     self.group,
                     &path[directory.len()..]
@@ -80,7 +80,7 @@ impl LineSource<'_> {
             }
         }
         self.mesh
-            .take(Step::StoreLines {
+            .run_step(SetupStep::StoreLines {
                 group: self.group.clone(),
                 lines: ConfigSnippets::default(),
                 dry_run: true,
@@ -94,34 +94,35 @@ impl LineSource<'_> {
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
             return Ok(None);
         };
-        let mut found: Option<ConfigSnippets> = mesh.take(Step::StoredLines(group.clone())).await?;
+        let mut found: Option<ConfigSnippets> =
+            mesh.run_step(SetupStep::StoredLines(group.clone())).await?;
         for name in view
             .settings
             .servers
             .union(&view.settings.balancers)
-            .filter(|name| !is_silent(status, name))
-            .take(ASKED_MAX)
+            .filter(|name| !is_unreachable(status, name))
+            .take(FALLBACK_SERVERS_MAX)
         {
             if found.is_none()
-                && let Ok(server) = preparation::enter(shared, name).await
+                && let Ok(server) = servers::connect(shared, name).await
             {
-                found = server.take(Step::StoredLines(group.clone())).await?;
+                found = server.run_step(SetupStep::StoredLines(group.clone())).await?;
             }
         }
-        let lines = found.ok_or_else(|| unreadable(group))?;
-        lines.check().map(|()| Some(lines)).map_err(CommandError::refused)
+        let snippets = found.ok_or_else(|| unreadable_error(group))?;
+        snippets.check().map(|()| Some(snippets)).map_err(CommandError::refused)
     }
 
     /// Returns the lines for new servers that read these `parts`. Those that stand only on other servers are offered, or named in a warning.
-    pub async fn for_newcomers(
+    pub async fn for_new_servers(
         self,
         parts: &BTreeSet<SnippetTarget>,
-        agreement: &Agreement,
+        agreement: &ProvisionConfirmation,
     ) -> Result<Option<ConfigSnippets>, CommandError> {
         if parts.is_empty() {
             return Ok(None);
         }
-        let (group, mut lines) = (self.group, self.stored().await?);
+        let (group, mut snippets) = (self.group, self.stored().await?);
         let mut named = BTreeSet::new();
         for (server, mut setup) in local_setups(self.mesh, self.status).await {
             let mut paths = setup.lines.remove(group).unwrap_or_default();
@@ -129,85 +130,90 @@ impl LineSource<'_> {
                 SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
                     && named.insert(path.clone())
             });
-            paths.retain(|path| lines.as_ref().is_none_or(|lines| !lines.0.contains_key(path)));
+            paths.retain(|path| {
+                snippets.as_ref().is_none_or(|snippets| !snippets.0.contains_key(path))
+            });
             if paths.is_empty() {
                 continue;
             }
-            let may_offer = agreement.can_ask() && !is_silent(self.status, &server);
-            let taken = if may_offer {
-                self.offer(&server, &paths, lines.clone().unwrap_or_default()).await
+            let may_offer = agreement.can_prompt() && !is_unreachable(self.status, &server);
+            let imported = if may_offer {
+                self.offer_import(&server, &paths, snippets.clone().unwrap_or_default()).await
             } else {
                 Ok(None)
             };
-            match taken.inspect_err(|failed| tell_line(&format!("warning: {}", failed.message))) {
-                Ok(Some(all)) => lines = Some(all),
+            match imported
+                .inspect_err(|failed| eprint_line(&format!("warning: {}", failed.message)))
+            {
+                Ok(Some(all)) => snippets = Some(all),
                 _ => {
-                    let places = paths
+                    let locations = paths
                         .iter()
                         .filter_map(|path| baton_host::snippet_files::local_path(group, path));
-                    tell_line(&format!(
+                    eprint_line(&format!(
                         "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: baton group set {group} --lines DIRECTORY",
-                        baton_api::text::list_paths(&Vec::from_iter(places))
+                        baton_api::text::list_paths(&Vec::from_iter(locations))
                     ));
                 }
             }
         }
-        Ok(lines)
+        Ok(snippets)
     }
 
     /// Adds files of a server to the group's lines, if the person agrees after seeing them.
-    async fn offer(
+    async fn offer_import(
         self,
         server: &str,
         paths: &[String],
-        mut lines: ConfigSnippets,
+        mut snippets: ConfigSnippets,
     ) -> Result<Option<ConfigSnippets>, CommandError> {
-        let mut theirs: ConfigSnippets = preparation::enter(self.shared, server)
+        let mut server_snippets: ConfigSnippets = servers::connect(self.shared, server)
             .await?
-            .take(Step::LinesHere(self.group.clone()))
+            .run_step(SetupStep::LinesHere(self.group.clone()))
             .await?;
-        theirs.0.retain(|path, _| paths.contains(path));
-        lines.0.extend(theirs.0.clone());
-        lines.check().map_err(CommandError::refused)?;
-        theirs.0.iter().for_each(|(path, text)| {
-            tell_line(&printable(&format!("{server} has {path}{}", display_text(path, &text.0))))
+        server_snippets.0.retain(|path, _| paths.contains(path));
+        snippets.0.extend(server_snippets.0.clone());
+        snippets.check().map_err(CommandError::refused)?;
+        server_snippets.0.iter().for_each(|(path, text)| {
+            eprint_line(&printable(&format!("{server} has {path}{}", display_text(path, &text.0))))
         });
-        if !is_accepted(&format!(
+        if !confirm_offer(&format!(
             "Make these the lines of {}, which each new server gets?",
             self.group
         )) {
             return Ok(None);
         }
-        store(self.mesh, self.group, lines.clone()).await?;
-        tell_line(&format!(
+        store(self.mesh, self.group, snippets.clone()).await?;
+        eprint_line(&format!(
             "warning: copy {} from {server} into your directory of --lines, because that option replaces all lines. Servers in service are not changed now; for those that lack these files: baton doctor",
             paths.join(", ")
         ));
-        Ok(Some(lines))
+        Ok(Some(snippets))
     }
 }
 
-fn unreadable(group: &GroupName) -> CommandError {
+fn unreadable_error(group: &GroupName) -> CommandError {
     CommandError::refused(format!(
         "{group} has lines of your own for nginx or PHP, which cannot be read from here. Give them again: baton group set {group} --lines DIRECTORY"
     ))
 }
 
 pub async fn store(
-    mesh: &Mesh,
+    mesh: &MeshHandle,
     group: &GroupName,
-    lines: ConfigSnippets,
+    snippets: ConfigSnippets,
 ) -> Result<(), CommandError> {
-    mesh.take(Step::StoreLines { group: group.clone(), lines, dry_run: false }).await
+    mesh.run_step(SetupStep::StoreLines { group: group.clone(), lines: snippets, dry_run: false })
+        .await
 }
 
-pub fn is_silent(status: &MeshStatus, server: &str) -> bool {
+pub fn is_unreachable(status: &MeshStatus, server: &str) -> bool {
     status.silent.iter().flatten().any(|silent| silent == server)
 }
 
 /// Returns the present setup of each server that answers, and the last known one of the others.
-pub async fn local_setups(mesh: &Mesh, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
+pub async fn local_setups(mesh: &MeshHandle, status: &MeshStatus) -> BTreeMap<String, LocalSetup> {
     // An older baton knows none.
-    let fresh: BTreeMap<_, _> = mesh.take(Step::LocalSetups).await.unwrap_or_default();
+    let fresh: BTreeMap<_, _> = mesh.run_step(SetupStep::LocalSetups).await.unwrap_or_default();
     status.local_setups.clone().into_iter().chain(fresh).collect_map()
 }

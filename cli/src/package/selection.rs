@@ -13,11 +13,11 @@ use baton_node::VERSION;
 use flate2::Compression;
 use tempfile::NamedTempFile;
 
+use super::binary::{Architecture, BatonBinary, BinaryRequirements};
 use super::contents::gzip;
-use super::program::{Needs, Processor, Program};
-use super::published::{self, Published};
-use super::system::{Manager, System};
-use super::tools::text_of;
+use super::published::{self, PublishedArchives};
+use super::system::{PackageManager, ServerPlatform};
+use super::tools::run_for_stdout;
 use super::{NAME, archive, rpm};
 
 /// Largest file, also after unpacking. A program with all its debug information has less than half of it.
@@ -25,21 +25,21 @@ pub const BYTES_MAX: u64 = 2 << 30;
 
 /// Form in which baton reaches a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum PackageKind {
     Deb,
     Rpm,
     /// Program alone, which installs itself on any system.
-    Program,
+    Binary,
 }
 
 /// Package to install on servers.
 pub struct Package {
-    pub kind: Kind,
+    pub kind: PackageKind,
     /// Version, with its revision if a package manager has one.
     pub version: String,
-    needs: Needs,
+    requirements: BinaryRequirements,
     /// Bytes that a server gets. They are a copy, because an upgrade replaces the file that the server keeps for the way back.
-    sent: NamedTempFile,
+    payload: NamedTempFile,
     /// Program that is not in that file yet. Compressing it takes seconds, and the servers may have it already.
     uncompressed: Mutex<Option<Vec<u8>>>,
 }
@@ -47,36 +47,38 @@ pub struct Package {
 impl Package {
     /// Returns the running program.
     pub fn running() -> Result<Self, CommandError> {
-        let package = Program::running().and_then(|it| Self::of_program(it, VERSION));
+        let package = BatonBinary::running().and_then(|it| Self::from_binary(it, VERSION));
         package
             .map_err(|error| CommandError::error(format!("this binary cannot be copied: {error}")))
     }
 
     /// Reads a `.deb`, an `.rpm`, a `.tar.gz` or a program, whatever its name is.
     pub fn read(path: &Path) -> Result<Self, CommandError> {
-        Self::recognize(path)
+        Self::detect(path)
             .map_err(|error| CommandError::refused(format!("{}: {error}", path.display())))
     }
 
-    fn recognize(path: &Path) -> io::Result<Self> {
-        let mut start = Vec::new();
-        File::open(path)?.take(8).read_to_end(&mut start)?;
+    fn detect(path: &Path) -> io::Result<Self> {
+        let mut magic = Vec::new();
+        File::open(path)?.take(8).read_to_end(&mut magic)?;
         if path.metadata()?.len() > BYTES_MAX {
             return Err(io::Error::other("this file is too large for a package of baton"));
         }
-        published::check_if_listed(path)?;
-        match start.as_slice() {
-            b"!<arch>\n" => Self::managed(Kind::Deb, path, describe_deb(path)?),
-            [0xed, 0xab, 0xee, 0xdb, ..] => {
-                Self::managed(Kind::Rpm, path, rpm::describe(path).map_err(io::Error::other)?)
-            }
+        published::verify_checksum(path)?;
+        match magic.as_slice() {
+            b"!<arch>\n" => Self::from_native_package(PackageKind::Deb, path, describe_deb(path)?),
+            [0xed, 0xab, 0xee, 0xdb, ..] => Self::from_native_package(
+                PackageKind::Rpm,
+                path,
+                rpm::describe(path).map_err(io::Error::other)?,
+            ),
             [0x1f, 0x8b, ..] => {
-                let program = access::temporary_file(std::env::temp_dir(), "baton-")?;
-                let version = archive::extract(path, program.path())?;
-                Self::of_program(Program::read(program.path())?, &version)
+                let binary = access::temporary_file(std::env::temp_dir(), "baton-")?;
+                let version = archive::extract(path, binary.path())?;
+                Self::from_binary(BatonBinary::read(binary.path())?, &version)
             }
             [0x7f, b'E', b'L', b'F', ..] => {
-                Self::of_program(Program::read(path)?, &version_of(path)?)
+                Self::from_binary(BatonBinary::read(path)?, &version_of(path)?)
             }
             _ => Err(io::Error::other(
                 "this is neither a .deb, an .rpm, a .tar.gz nor the binary of baton",
@@ -84,78 +86,78 @@ impl Package {
         }
     }
 
-    fn managed(
-        kind: Kind,
+    fn from_native_package(
+        kind: PackageKind,
         path: &Path,
         [name, version, processor]: [String; 3],
     ) -> io::Result<Self> {
         if name != NAME {
             return Err(io::Error::other(format!("this is a package of {name}, not of baton")));
         }
-        let processor = Processor::named(&processor).map_err(io::Error::other)?;
-        let mut sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
-        io::copy(&mut File::open(path)?, &mut sent)?;
+        let processor = Architecture::parse(&processor).map_err(io::Error::other)?;
+        let mut payload = access::temporary_file(std::env::temp_dir(), "baton-")?;
+        io::copy(&mut File::open(path)?, &mut payload)?;
         Ok(Self {
             kind,
             version,
-            needs: Needs { processor, glibc: None },
-            sent,
+            requirements: BinaryRequirements { architecture: processor, glibc: None },
+            payload,
             uncompressed: Mutex::default(),
         })
     }
 
-    fn of_program(program: Program, version: &str) -> io::Result<Self> {
-        let sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
-        let uncompressed = Mutex::new(Some(program.bytes));
+    fn from_binary(binary: BatonBinary, version: &str) -> io::Result<Self> {
+        let payload = access::temporary_file(std::env::temp_dir(), "baton-")?;
+        let uncompressed = Mutex::new(Some(binary.bytes));
         Ok(Self {
-            kind: Kind::Program,
+            kind: PackageKind::Binary,
             version: version.to_owned(),
-            needs: program.needs,
-            sent,
+            requirements: binary.requirements,
+            payload,
             uncompressed,
         })
     }
 
-    /// Opens the input for the scripts of its [`Kind`].
+    /// Opens the input for the scripts of its [`PackageKind`].
     pub fn open(&self) -> Result<File, CommandError> {
         let mut uncompressed = self.uncompressed.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(program) = uncompressed.as_ref() {
-            gzip(program, Compression::fast())
-                .and_then(|bytes| FileAccess::Private.write(&self.sent, bytes))
+        if let Some(binary) = uncompressed.as_ref() {
+            gzip(binary, Compression::fast())
+                .and_then(|bytes| FileAccess::Private.write(&self.payload, bytes))
                 .map_err(CommandError::error)?;
             *uncompressed = None;
         }
-        self.sent.reopen().map_err(CommandError::error)
+        self.payload.reopen().map_err(CommandError::error)
     }
 
     /// Returns whether a system has this version. Two builds may have the same one.
-    pub fn has_version_of(&self, system: &System) -> bool {
-        system.installed.as_deref().is_some_and(|installed| match self.kind {
-            Kind::Deb | Kind::Rpm => installed == self.version,
-            Kind::Program => without_revision(installed) == self.version,
+    pub fn is_installed_on(&self, system: &ServerPlatform) -> bool {
+        system.installed_version.as_deref().is_some_and(|installed| match self.kind {
+            PackageKind::Deb | PackageKind::Rpm => installed == self.version,
+            PackageKind::Binary => without_revision(installed) == self.version,
         })
     }
 
     /// Returns the version that a system has, if it is a later one.
-    pub fn later_on<'a>(&self, system: &'a System) -> Option<&'a str> {
-        system
-            .installed
-            .as_deref()
-            .filter(|it| numbers(without_revision(it)) > numbers(without_revision(&self.version)))
+    pub fn newer_version_on<'a>(&self, system: &'a ServerPlatform) -> Option<&'a str> {
+        system.installed_version.as_deref().filter(|installed| {
+            version_numbers(without_revision(installed))
+                > version_numbers(without_revision(&self.version))
+        })
     }
 
     /// Says why the package is not for a system.
-    fn misfit(&self, system: &System) -> Option<String> {
-        let Needs { processor, glibc } = self.needs;
+    fn incompatibility(&self, system: &ServerPlatform) -> Option<String> {
+        let BinaryRequirements { architecture: processor, glibc } = self.requirements;
         match (self.kind, system.manager) {
-            _ if processor != system.processor => Some(format!(
+            _ if processor != system.architecture => Some(format!(
                 "the server's CPU is {}, and this baton is for {processor}",
-                system.processor
+                system.architecture
             )),
-            (Kind::Deb, Manager::Rpm | Manager::None) => {
+            (PackageKind::Deb, PackageManager::Rpm | PackageManager::None) => {
                 Some("the server's system takes no .deb".to_owned())
             }
-            (Kind::Rpm, Manager::Dpkg | Manager::None) => {
+            (PackageKind::Rpm, PackageManager::Dpkg | PackageManager::None) => {
                 Some("the server's system takes no .rpm".to_owned())
             }
             _ => glibc.filter(|it| Some(*it) > system.glibc).map(|needed| {
@@ -171,44 +173,46 @@ fn without_revision(version: &str) -> &str {
     split.map_or(version, |(version, _)| version)
 }
 
-fn numbers(version: &str) -> Vec<u64> {
+fn version_numbers(version: &str) -> Vec<u64> {
     version.split(['.', '-']).map_while(|it| it.parse().ok()).collect()
 }
 
 fn describe_deb(path: &Path) -> io::Result<[String; 3]> {
     let format = "--showformat=${Package} ${Version} ${Architecture}";
-    let text =
-        text_of(Command::new("dpkg-deb").args(["--show", format]).arg(std::path::absolute(path)?));
-    let text = text.map_err(|why| {
-        io::Error::other(format!("{why}\nThe .tar.gz of a release needs no dpkg"))
+    let text = run_for_stdout(
+        Command::new("dpkg-deb").args(["--show", format]).arg(std::path::absolute(path)?),
+    );
+    let text = text.map_err(|reason| {
+        io::Error::other(format!("{reason}\nThe .tar.gz of a release needs no dpkg"))
     })?;
-    let words = Vec::from_iter(text.split_whitespace().map(str::to_owned));
-    words
+    let fields = Vec::from_iter(text.split_whitespace().map(str::to_owned));
+    fields
         .try_into()
         .map_err(|_| io::Error::other("this package has no name, version or architecture"))
 }
 
-fn version_of(program: &Path) -> io::Result<String> {
-    let text = text_of(Command::new(std::path::absolute(program)?).arg("--version"));
-    let text = text.map_err(|why| io::Error::other(format!("{why}\nName its .tar.gz instead")))?;
+fn version_of(binary: &Path) -> io::Result<String> {
+    let text = run_for_stdout(Command::new(std::path::absolute(binary)?).arg("--version"));
+    let text =
+        text.map_err(|reason| io::Error::other(format!("{reason}\nName its .tar.gz instead")))?;
     let version = text.trim().strip_prefix("baton ").map(str::to_owned);
     version.ok_or_else(|| io::Error::other("this binary is not baton"))
 }
 
 /// Packages of one version, for different systems and processors.
-pub struct Offer {
+pub struct PackageSet {
     packages: Vec<Package>,
     /// Source for the servers that none of those fits, unless a person has named the files.
-    published: Option<Published>,
+    published: Option<PublishedArchives>,
 }
 
-impl Offer {
+impl PackageSet {
     /// Reads these files, and the packages in these directories. Without any, offers this version of baton.
-    pub fn of(paths: &[PathBuf]) -> Result<Self, CommandError> {
+    pub fn load(paths: &[PathBuf]) -> Result<Self, CommandError> {
         let mut packages = Vec::new();
         for path in paths {
             match path.is_dir() {
-                true => packages.extend(in_directory(path)?),
+                true => packages.extend(read_directory(path)?),
                 false => packages.push(Package::read(path)?),
             }
         }
@@ -225,40 +229,45 @@ impl Offer {
             )));
         }
         // A system's own format comes first, and its last revision.
-        packages
-            .sort_by_key(|it| (it.kind == Kind::Program, std::cmp::Reverse(numbers(&it.version))));
-        Ok(Self { packages, published: paths.is_empty().then(Published::default) })
+        packages.sort_by_key(|package| {
+            (
+                package.kind == PackageKind::Binary,
+                std::cmp::Reverse(version_numbers(&package.version)),
+            )
+        });
+        Ok(Self { packages, published: paths.is_empty().then(PublishedArchives::default) })
     }
 
     /// Returns the package for a server.
-    pub fn choose(&self, host: &str, system: &System) -> Result<&Package, CommandError> {
-        if let Some(package) = self.packages.iter().find(|it| it.misfit(system).is_none()) {
+    pub fn choose(&self, host: &str, system: &ServerPlatform) -> Result<&Package, CommandError> {
+        if let Some(package) = self.packages.iter().find(|it| it.incompatibility(system).is_none())
+        {
             return Ok(package);
         }
         let last = self.packages.last();
-        let mut reasons = Vec::from_iter(last.and_then(|it| it.misfit(system)));
-        match self.published.as_ref().map(|it| it.package(system.processor)) {
-            Some(Ok(package)) if package.misfit(system).is_none() => return Ok(package),
-            Some(Ok(package)) => reasons = Vec::from_iter(package.misfit(system)),
-            Some(Err(why)) => reasons.push(why.clone()),
+        let mut reasons = Vec::from_iter(last.and_then(|it| it.incompatibility(system)));
+        match self.published.as_ref().map(|it| it.package(system.architecture)) {
+            Some(Ok(package)) if package.incompatibility(system).is_none() => return Ok(package),
+            Some(Ok(package)) => reasons = Vec::from_iter(package.incompatibility(system)),
+            Some(Err(reason)) => reasons.push(reason.clone()),
             None => {}
         }
-        let processor = system.processor;
+        let processor = system.architecture;
         Err(CommandError::refused(format!(
             "{host}: {}. Get {}, or make it in baton's source with ./package {processor}. Then name it{} together with the files for the other servers",
             reasons.join("; "),
-            archive::name(last.map_or(VERSION, |it| without_revision(&it.version)), processor),
+            archive::file_name(last.map_or(VERSION, |it| without_revision(&it.version)), processor),
             if self.published.is_some() { " with --package," } else { "" }
         )))
     }
 }
 
 /// Reads the files of a release in a directory. A machine without dpkg leaves out the `.deb`, as the archive serves Debian, too.
-fn in_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
-    let refused = |why: &dyn std::fmt::Display| {
-        CommandError::refused(format!("{}: {why}", directory.display()))
+fn read_directory(directory: &Path) -> Result<Vec<Package>, CommandError> {
+    let refused = |reason: &dyn std::fmt::Display| {
+        CommandError::refused(format!("{}: {reason}", directory.display()))
     };
-    let has_dpkg = text_of(Command::new("dpkg-deb").arg("--version")).is_ok();
+    let has_dpkg = run_for_stdout(Command::new("dpkg-deb").arg("--version")).is_ok();
     let mut packages = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(|error| refused(&error))? {
         let entry = entry.map_err(|error| refused(&error))?;

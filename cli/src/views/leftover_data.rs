@@ -5,7 +5,7 @@ use baton_api::view::ServerData;
 use crate::terminal::output::printable;
 
 /// Returns the lines that name the data, after a line break. Returns `None` if the server has said that it has none.
-pub fn left_on(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {
+pub fn warning(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {
     if !has_answered && places.is_empty() {
         return Some(format!(
             "\n{server} has not said whether it holds data of users. If it had a service, look before you delete the machine"

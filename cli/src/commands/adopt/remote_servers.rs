@@ -7,9 +7,9 @@ use baton_provision::adoption::AdoptOptions;
 
 use super::Arguments;
 use crate::laptop::Laptop;
-use crate::laptop::relay::Relay;
-use crate::ssh::{Input, Remote};
-use crate::terminal::output::{is_confirmed, print_line};
+use crate::laptop::relay::RelayedCommand;
+use crate::ssh::{Input, SshSession};
+use crate::terminal::output::{confirm_default_yes, print_line};
 
 /// Configuration of HAProxy in the packages of all distributions.
 const HAPROXY_CONFIG: &str = "/etc/haproxy/haproxy.cfg";
@@ -19,39 +19,44 @@ const HAS_ONLY_NGINX: &str =
     "systemctl is-active --quiet nginx && ! systemctl is-active --quiet haproxy";
 
 /// Other servers that accept commands.
-pub(super) struct Others {
-    servers: Vec<Remote>,
-    balancer: Option<Remote>,
+pub(super) struct RemoteServers {
+    servers: Vec<SshSession>,
+    balancer: Option<SshSession>,
 }
 
-impl Others {
+impl RemoteServers {
     /// Logs in to each server, before anything is changed.
     pub(super) fn connect(arguments: &Arguments) -> Result<Self, CommandError> {
-        let servers = arguments.with.iter().map(|host| Remote::connect(host.as_str()));
+        let servers =
+            arguments.with.iter().map(|host| SshSession::connect_unattended(host.as_str()));
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
-            balancer: arguments.balancer.as_deref().map(Remote::connect).transpose()?,
+            balancer: arguments
+                .balancer
+                .as_deref()
+                .map(SshSession::connect_unattended)
+                .transpose()?,
         })
     }
 
     /// Logs in to each server from a laptop. Also returns the first one, whose files become the first release.
-    pub(super) fn open(
+    pub(super) fn connect_from_laptop(
         laptop: &Laptop,
         arguments: &Arguments,
-    ) -> Result<(Remote, Self), CommandError> {
+    ) -> Result<(SshSession, Self), CommandError> {
         let mut hosts = arguments.with.clone();
         if hosts.is_empty() {
-            let entry = laptop.enter()?;
-            let mut nodes: Vec<NodeView> = entry.ask("nodes", Input::Nothing)?;
-            nodes.retain(|it| {
-                it.role == MemberRole::Member && Some(&it.name) != arguments.balancer.as_ref()
+            let entry = laptop.connect()?;
+            let mut nodes: Vec<NodeView> = entry.run_json("nodes", Input::Empty)?;
+            nodes.retain(|node| {
+                node.role == MemberRole::Member && Some(&node.name) != arguments.balancer.as_ref()
             });
             // That server has a key for releases.
-            let here = entry.ask::<MeshStatus>("status", Input::Nothing)?.node;
-            nodes.sort_by_key(|it| Some(&it.name) != here.as_ref());
+            let entry_name = entry.run_json::<MeshStatus>("status", Input::Empty)?.node;
+            nodes.sort_by_key(|it| Some(&it.name) != entry_name.as_ref());
             hosts.extend(nodes.into_iter().map(|it| it.name));
         }
-        let open = |host: &String| Remote::open(laptop.login_of(host));
+        let open = |host: &String| SshSession::open(laptop.login_for(host));
         let (first, others) = hosts.split_first().ok_or_else(|| {
             CommandError::refused("name the servers that run the service: --with")
         })?;
@@ -63,11 +68,11 @@ impl Others {
     /// Adopts the same service on each server. Then lets the balancer drain them.
     pub(super) fn adopt(&self, request: &AdoptOptions) -> Result<(), CommandError> {
         for server in &self.servers {
-            run(server, &Relay::new(words(request)).line())?;
+            run(server, &RelayedCommand::new(adopt_args(request)).shell_command())?;
         }
         let Some(balancer) = &self.balancer else { return Ok(()) };
         let group = &request.group;
-        let (name, show, apply) = match balancer.run(HAS_ONLY_NGINX, Input::Nothing)?.succeeded {
+        let (name, show, apply) = match balancer.run(HAS_ONLY_NGINX, Input::Empty)?.succeeded {
             true => (
                 "nginx",
                 format!("baton lb nginx -g {group} --sites"),
@@ -80,7 +85,7 @@ impl Others {
             }
         };
         run(balancer, &show)?;
-        if !is_confirmed(&format!("Apply this and reload {name}?")) {
+        if !confirm_default_yes(&format!("Apply this and reload {name}?")) {
             print_line(&format!(
                 "{name} was not changed. To do it later, on {}: {apply}",
                 balancer.host
@@ -92,7 +97,7 @@ impl Others {
 }
 
 /// Returns the words that adopt the service on another server, with the same options.
-pub(super) fn words(request: &AdoptOptions) -> Vec<String> {
+pub(super) fn adopt_args(request: &AdoptOptions) -> Vec<String> {
     let AdoptOptions {
         units,
         together,
@@ -108,30 +113,31 @@ pub(super) fn words(request: &AdoptOptions) -> Vec<String> {
         dry_run,
         config: _,
     } = request;
-    let mut words = vec!["adopt".to_owned(), format!("--group={group}")];
-    words.extend(together.iter().map(|unit| format!("--together={unit}")));
-    words.extend(engine.map(|engine| format!("--engine={engine}")));
+    let mut args = vec!["adopt".to_owned(), format!("--group={group}")];
+    args.extend(together.iter().map(|unit| format!("--together={unit}")));
+    args.extend(engine.map(|engine| format!("--engine={engine}")));
     let texts =
         [("container", container), ("directory", directory), ("ready", ready), ("host", host)];
-    words.extend(
+    args.extend(
         texts.into_iter().filter_map(|(name, text)| Some(format!("--{name}={}", text.as_ref()?))),
     );
-    words.extend(persist.iter().map(|path| format!("--persist={path}")));
-    words.extend(port.map(|port| format!("--port={port}")));
-    words.extend(replace.then(|| "--replace".to_owned()));
-    words.extend(dry_run.then(|| "--dry-run".to_owned()));
-    words.extend(units.iter().cloned());
-    words
+    args.extend(persist.iter().map(|path| format!("--persist={path}")));
+    args.extend(port.map(|port| format!("--port={port}")));
+    args.extend(replace.then(|| "--replace".to_owned()));
+    args.extend(dry_run.then(|| "--dry-run".to_owned()));
+    args.extend(units.iter().cloned());
+    args
 }
 
 /// Runs a command, and prints its output with the name of the server.
-fn run(server: &Remote, command: &str) -> Result<(), CommandError> {
-    let (host, ended) = (&server.host, server.run(command, Input::Nothing)?);
-    ended.stdout.lines().for_each(|line| print_line(&format!("{host}: {line}")));
-    if ended.succeeded {
+fn run(server: &SshSession, command: &str) -> Result<(), CommandError> {
+    let (host, output) = (&server.host, server.run(command, Input::Empty)?);
+    output.stdout.lines().for_each(|line| print_line(&format!("{host}: {line}")));
+    if output.succeeded {
         return Ok(());
     }
-    let why = ended.stderr.trim().trim_start_matches("baton: ");
-    let why = if why.is_empty() { "the adoption has stopped, for the reason above" } else { why };
-    Err(CommandError::error(format!("{host}: {why}\nThen repeat this command")))
+    let reason = output.stderr.trim().trim_start_matches("baton: ");
+    let reason =
+        if reason.is_empty() { "the adoption has stopped, for the reason above" } else { reason };
+    Err(CommandError::error(format!("{host}: {reason}\nThen repeat this command")))
 }

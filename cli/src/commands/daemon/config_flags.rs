@@ -7,13 +7,13 @@ use baton_host::config::{ConfigKey, KEYS, ValueType};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 /// Keys that every command has as an option of its own.
-const SHARED: [&str; 2] = ["data_dir", "api_socket"];
+const GLOBAL_KEYS: [&str; 2] = ["data_dir", "api_socket"];
 
 /// Value of each key that was given as a flag. Commas separate the items of a list.
 #[derive(Debug, Default)]
-pub struct KeyFlags(BTreeMap<&'static str, String>);
+pub struct ConfigFlags(BTreeMap<&'static str, String>);
 
-impl KeyFlags {
+impl ConfigFlags {
     /// Returns the value for a key of the config.
     pub fn get(&self, key: &str) -> Option<String> {
         self.0.get(key).cloned()
@@ -21,11 +21,11 @@ impl KeyFlags {
 }
 
 fn keys() -> impl Iterator<Item = &'static ConfigKey> {
-    KEYS.iter().filter(|key| !SHARED.contains(&key.name))
+    KEYS.iter().filter(|key| !GLOBAL_KEYS.contains(&key.name))
 }
 
 /// Returns whether the flag stands alone. That of a switch which is on by default takes a value.
-fn is_turned_on(key: &ConfigKey) -> bool {
+fn is_bare_flag(key: &ConfigKey) -> bool {
     key.default != Some("true")
 }
 
@@ -35,12 +35,12 @@ fn flag(key: &'static ConfigKey) -> Arg {
     match key.value_type {
         ValueType::Text => flag.value_name("VALUE"),
         ValueType::List => flag.value_name("VALUE").value_delimiter(',').action(ArgAction::Append),
-        ValueType::Switch if is_turned_on(key) => flag.action(ArgAction::SetTrue),
+        ValueType::Switch if is_bare_flag(key) => flag.action(ArgAction::SetTrue),
         ValueType::Switch => flag.value_name("true|false"),
     }
 }
 
-impl Args for KeyFlags {
+impl Args for ConfigFlags {
     fn augment_args(command: Command) -> Command {
         command.args(keys().map(flag))
     }
@@ -50,10 +50,10 @@ impl Args for KeyFlags {
     }
 }
 
-impl FromArgMatches for KeyFlags {
+impl FromArgMatches for ConfigFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
         let value = |key: &ConfigKey| match key.value_type {
-            ValueType::Switch if is_turned_on(key) => {
+            ValueType::Switch if is_bare_flag(key) => {
                 matches.get_flag(key.name).then(|| "true".to_owned())
             }
             ValueType::Switch | ValueType::Text | ValueType::List => {
@@ -77,15 +77,15 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Program {
+    struct TestCli {
         #[command(flatten)]
-        keys: KeyFlags,
+        keys: ConfigFlags,
     }
 
     #[test]
-    fn each_key_has_a_flag_and_lists_take_several() {
-        let words = "node --name web1 --witness --bootstrap a:1 --bootstrap b:2,c:3 --balancer-groups web --balancer-follow false";
-        let keys = Program::parse_from(words.split(' ')).keys;
+    fn each_key_has_a_flag_and_list_flags_accumulate() {
+        let args = "node --name web1 --witness --bootstrap a:1 --bootstrap b:2,c:3 --balancer-groups web --balancer-follow false";
+        let keys = TestCli::parse_from(args.split(' ')).keys;
         let value = |key| keys.get(key).unwrap_or_default();
         assert_eq!([value("name"), value("witness")], ["web1", "true"]);
         assert_eq!([value("bootstrap"), value("balancer.groups")], ["a:1,b:2,c:3", "web"]);

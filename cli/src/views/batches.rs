@@ -11,13 +11,13 @@ const LINES_MAX: usize = 10;
 
 /// Arrivals that were printed.
 #[derive(Default)]
-pub struct Turns {
+pub struct BatchReporter {
     /// Words for the present pass over the servers, such as "in service on v2".
     goal: String,
-    told: BTreeSet<String>,
+    printed: BTreeSet<String>,
 }
 
-impl Turns {
+impl BatchReporter {
     /// Returns the line for the servers that have arrived, once a turn is complete.
     pub fn line(&mut self, view: &RolloutView) -> Option<String> {
         let target = if view.back { view.previous.as_ref()? } else { &view.version };
@@ -36,7 +36,7 @@ impl Turns {
         let arrived = Vec::from_iter(view.nodes.iter().filter(has_arrived));
         if std::mem::replace(&mut self.goal, goal.clone()) != goal {
             // On the way back, those have never left.
-            self.told =
+            self.printed =
                 arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect_set();
         }
         // The log only says that a server was ready once. Without a condition, the leader has not answered.
@@ -46,24 +46,24 @@ impl Turns {
         let new = Vec::from_iter(
             arrived
                 .iter()
-                .filter(|node| is_ready(node) && !self.told.contains(&node.name))
+                .filter(|node| is_ready(node) && !self.printed.contains(&node.name))
                 .map(|node| node.name.clone()),
         );
         let total =
             if view.previous.is_none() && !view.restart { view.nodes.len() } else { view.total };
-        let count = (self.told.len() + new.len()).min(total);
-        let goes_on = matches!(view.phase, RolloutState::Forward | RolloutState::RollingBack)
+        let count = (self.printed.len() + new.len()).min(total);
+        let is_running = matches!(view.phase, RolloutState::Forward | RolloutState::RollingBack)
             && view.soak_left_seconds.is_none()
             && count < total;
-        let turn = total.div_ceil(LINES_MAX).max(view.limit.unwrap_or(1) as usize);
-        if new.is_empty() || (goes_on && !self.told.is_empty() && new.len() < turn) {
+        let batch_size = total.div_ceil(LINES_MAX).max(view.limit.unwrap_or(1) as usize);
+        if new.is_empty() || (is_running && !self.printed.is_empty() && new.len() < batch_size) {
             return None;
         }
         let left = view
             .seconds_left
-            .filter(|_| goes_on)
+            .filter(|_| is_running)
             .map(|left| format!(", about {} left", format_duration(left)));
-        self.told.extend(new.clone());
+        self.printed.extend(new.clone());
         Some(format!("{} {goal}: {count} of {total}{}", list_names(&new), left.unwrap_or_default()))
     }
 }
@@ -84,9 +84,9 @@ mod tests {
     }
 
     #[test]
-    fn twenty_servers_take_a_line_for_each_turn() {
-        let mut turns = Turns::default();
-        let lines = Vec::from_iter((0..=20).filter_map(|new| turns.line(&view(new, false))));
+    fn twenty_servers_get_one_line_per_batch() {
+        let mut batches = BatchReporter::default();
+        let lines = Vec::from_iter((0..=20).filter_map(|new| batches.line(&view(new, false))));
         assert_eq!(lines.len(), 11);
         assert!(
             lines[3].starts_with("web6, web7 in service on v2: 7 of 20, about 40"),
@@ -96,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn the_way_back_names_no_server_that_was_untouched() {
-        let mut turns = Turns::default();
+    fn rollback_does_not_list_untouched_servers() {
+        let mut batches = BatchReporter::default();
         let lines =
-            Vec::from_iter([2, 1, 0].into_iter().filter_map(|new| turns.line(&view(new, true))));
+            Vec::from_iter([2, 1, 0].into_iter().filter_map(|new| batches.line(&view(new, true))));
         assert_eq!(lines, ["web1, web2 in service on v1: 20 of 20"]);
     }
 }

@@ -7,22 +7,22 @@ use baton_api::view::{compare_names, format_duration, list_names};
 use baton_base::id::GroupName;
 use tokio::task::JoinSet;
 
-use crate::options::shared::Shared;
-use crate::ssh::mesh::Mesh;
+use crate::options::global::GlobalOptions;
+use crate::ssh::steps::MeshHandle;
 use crate::terminal::output::printable;
 
 /// Servers that are still to take their turn.
-pub struct Turns {
-    pub left: Vec<String>,
+pub struct MaintenanceQueue {
+    pub remaining: Vec<String>,
     /// Number of all servers, with those that an earlier command has finished.
     pub total: usize,
-    at_once: usize,
+    concurrency: usize,
 }
 
-impl Turns {
+impl MaintenanceQueue {
     /// Returns all servers of a group. One that is out of service comes first, because it uses up the cap.
-    pub async fn of(
-        mesh: &Mesh,
+    pub async fn for_group(
+        mesh: &MeshHandle,
         status: &baton_api::view::MeshStatus,
         group: &GroupName,
     ) -> Result<Self, CommandError> {
@@ -32,44 +32,47 @@ impl Turns {
             ))
         })?;
         let nodes = mesh.nodes().await?.into_iter().filter(|node| node.groups.contains(&view.name));
-        let mut left = Vec::from_iter(nodes.map(|node| node.name));
-        left.sort_by(|a, b| compare_names(a, b));
-        left.sort_by_key(|name| !view.unavailable.contains_key(name));
+        let mut remaining = Vec::from_iter(nodes.map(|node| node.name));
+        remaining.sort_by(|a, b| compare_names(a, b));
+        remaining.sort_by_key(|name| !view.unavailable.contains_key(name));
         Ok(Self {
-            total: left.len(),
-            left,
-            at_once: view.limit.map_or(1, |limit| limit.max(1) as usize),
+            total: remaining.len(),
+            remaining,
+            concurrency: view.limit.map_or(1, |limit| limit.max(1) as usize),
         })
     }
 
     /// Lets the first server work alone, and then as many as the cap allows. After a failure, none begins. `work` gives the words for its end.
-    pub async fn take<F>(
+    pub async fn run<F>(
         self,
-        shared: &Shared,
+        globals: &GlobalOptions,
         mut work: impl FnMut(&str) -> F,
     ) -> Result<(), CommandError>
     where
         F: Future<Output = Result<String, CommandError>> + Send + 'static,
     {
-        let (mut done, mut left) = (self.total - self.left.len(), self.left.into_iter());
-        let (mut running, mut failures, mut room) = (JoinSet::new(), Vec::new(), 1_usize);
+        let (mut done, mut remaining) =
+            (self.total - self.remaining.len(), self.remaining.into_iter());
+        let (mut running, mut failures, mut concurrency) = (JoinSet::new(), Vec::new(), 1_usize);
         loop {
-            for server in
-                left.by_ref().take(if failures.is_empty() { room - running.len() } else { 0 })
-            {
-                let (work, began) = (work(&server), Instant::now());
-                running.spawn(async move { Ok((work.await?, server, began.elapsed())) });
+            for server in remaining.by_ref().take(if failures.is_empty() {
+                concurrency - running.len()
+            } else {
+                0
+            }) {
+                let (work, started) = (work(&server), Instant::now());
+                running.spawn(async move { Ok((work.await?, server, started.elapsed())) });
             }
-            let Some(ended) = running.join_next().await else { break };
-            match ended.unwrap_or_else(|error| Err(CommandError::error(error))) {
-                Ok((words, server, taken)) => {
-                    (done, room) = (done + 1, self.at_once);
-                    let rest = taken.as_secs() * (self.total - done).div_ceil(room) as u64;
+            let Some(result) = running.join_next().await else { break };
+            match result.unwrap_or_else(|error| Err(CommandError::error(error))) {
+                Ok((summary, server, elapsed)) => {
+                    (done, concurrency) = (done + 1, self.concurrency);
+                    let rest = elapsed.as_secs() * (self.total - done).div_ceil(concurrency) as u64;
                     let rest = (rest > 0 && failures.is_empty())
                         .then(|| format!(", about {} left", format_duration(rest)));
-                    shared.tell(|| {
+                    globals.print_progress(|| {
                         format!(
-                            "{server} {words}: {done} of {}{}",
+                            "{server} {summary}: {done} of {}{}",
                             self.total,
                             rest.unwrap_or_default()
                         )
@@ -79,9 +82,9 @@ impl Turns {
             }
         }
         let Some(exit) = failures.first().map(|failed| failed.exit) else { return Ok(()) };
-        let untouched = Some(Vec::from_iter(left))
-            .filter(|left| !left.is_empty())
-            .map(|left| format!(", before {}", list_names(&left)));
+        let untouched = Some(Vec::from_iter(remaining))
+            .filter(|remaining| !remaining.is_empty())
+            .map(|remaining| format!(", before {}", list_names(&remaining)));
         let causes = Vec::from_iter(failures.into_iter().map(|failed| failed.message)).join("\n");
         let message = format!(
             "stopped at {done} of {}{}. To go on from there, mend this and repeat the command:\n{causes}",

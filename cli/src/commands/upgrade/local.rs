@@ -11,126 +11,135 @@ use baton_files::access;
 use baton_rollout::cluster::maintenance::WorkState;
 use tempfile::NamedTempFile;
 
-use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};
-use crate::maintenance::{Work, sole_group};
-use crate::options::shared::Shared;
-use crate::package::{self, INSTALLED, Manager, Package, System};
-use crate::ssh::{Input, quoted, run_here};
-use crate::terminal::output::tell_line;
+use crate::maintenance::permit::{await_permit, finish, report_with_retry, take_permit};
+use crate::maintenance::{MaintenanceWork, group_relying_on};
+use crate::options::global::GlobalOptions;
+use crate::package::{self, INSTALLED_PATH, Package, PackageManager, ServerPlatform};
+use crate::ssh::{Input, run_local, shell_quote};
+use crate::terminal::output::eprint_line;
 use crate::terminal::signals::Signals;
 
 /// Returns a file of the data directory that holds an earlier baton: `replaced` during an upgrade, and `previous` once the new version
 /// works. rpm cannot give back a package, but a program of its time can install itself.
-fn kept(shared: &Shared, system: &System, name: &str) -> PathBuf {
-    let ending = if system.manager == Manager::Dpkg { ".deb" } else { "-baton" };
-    shared.data_dir.join(format!("{name}{ending}"))
+fn backup_path(globals: &GlobalOptions, system: &ServerPlatform, name: &str) -> PathBuf {
+    let ending = if system.manager == PackageManager::Dpkg { ".deb" } else { "-baton" };
+    globals.data_dir.join(format!("{name}{ending}"))
 }
 
 /// Time to wait for the permit.
-const PERMIT_WITHIN: Duration = Duration::from_secs(10 * 60);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Time for a daemon to start, and to reach the leader. This includes an election.
-const BACK_WITHIN: Duration = Duration::from_secs(45);
+const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(45);
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Installs the package, unless its program is installed already.
-pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> CommandResult {
+pub(super) async fn run(
+    globals: &GlobalOptions,
+    system: &ServerPlatform,
+    package: &Package,
+) -> CommandResult {
     let version = &package.version;
-    let _turn = await_turn(shared)?;
+    let _lock = lock_upgrade(globals)?;
     let mut signals = Signals::catch()?;
-    let status = shared.client().status().await?;
+    let status = globals.client().status().await?;
     let server = status
         .node
         .ok_or_else(|| CommandError::refused("this server is in no mesh, and needs no permit: install the new baton like the first one"))?;
-    let [old, previous] = ["replaced", "previous"].map(|name| kept(shared, system, name));
+    let [old, previous] = ["replaced", "previous"].map(|name| backup_path(globals, system, name));
     let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
     let interrupted = open.next();
     // An upgrade stops no service, so it does without a permit that no cap could ever give.
-    let is_alone = interrupted.is_none() && sole_group(&shared.client(), &server).await?.is_some();
+    let is_alone =
+        interrupted.is_none() && group_relying_on(&globals.client(), &server).await?.is_some();
     let was_begun = interrupted.is_some() || (is_alone && old.exists());
-    if was_begun && system.manager == Manager::Dpkg {
+    if was_begun && system.manager == PackageManager::Dpkg {
         // After a power cut, apt refuses to work until dpkg has run.
-        run_here("dpkg --configure baton", Input::Nothing)?;
+        run_local("dpkg --configure baton", Input::Empty)?;
     }
-    let holds_permit = |it: &&MaintenanceView| it.state == MaintenanceState::Out && old.exists();
-    let is_usable = |it: &&MaintenanceView| {
-        !matches!(it.state, MaintenanceState::Failed | MaintenanceState::Returning)
+    let holds_permit =
+        |maintenance: &&MaintenanceView| maintenance.state == MaintenanceState::Out && old.exists();
+    let is_usable = |maintenance: &&MaintenanceView| {
+        !matches!(maintenance.state, MaintenanceState::Failed | MaintenanceState::Returning)
     };
-    let is_there = is_installed(shared, package);
+    let is_up_to_date = is_installed(globals, package);
     // Otherwise the installed baton is whole, and a copy from an earlier upgrade may be of the version before it.
-    let is_half_installed = is_there.is_err()
+    let is_half_installed = is_up_to_date.is_err()
         && (interrupted.filter(holds_permit).is_some() || (is_alone && was_begun));
-    let is_there = !is_half_installed && is_there?;
-    let id = match (is_there, interrupted) {
+    let is_up_to_date = !is_half_installed && is_up_to_date?;
+    let id = match (is_up_to_date, interrupted) {
         (true, None) => {
             if old.exists() {
-                keep_old(shared, &server, (&old, &previous))?;
+                rotate_backup(globals, &server, (&old, &previous))?;
             }
-            tell_line(&format!("{server} has this binary already, and is skipped"));
+            eprint_line(&format!("{server} has this binary already, and is skipped"));
             return Ok(Exit::Done);
         }
         (true, Some(interrupted)) => Some(interrupted.id),
         (false, Some(interrupted)) if holds_permit(&interrupted) => {
-            if let Err(why) = install(shared, package).await {
-                return go_back(shared, (&server, Some(interrupted.id)), &old, &why).await;
+            if let Err(reason) = install(globals, package).await {
+                return roll_back(globals, (&server, Some(interrupted.id)), &old, &reason).await;
             }
             Some(interrupted.id)
         }
         (false, _) if is_alone && is_half_installed => {
-            if let Err(why) = install(shared, package).await {
-                return go_back(shared, (&server, None), &old, &why).await;
+            if let Err(reason) = install(globals, package).await {
+                return roll_back(globals, (&server, None), &old, &reason).await;
             }
             None
         }
         (false, _) => {
             // The copy is complete before anything changes. Without a permit, it must not replace that of an earlier attempt.
-            let copy = copy_installed(&shared.data_dir, system)?;
+            let copy = copy_installed(&globals.data_dir, system)?;
             let id = match interrupted.filter(is_usable) {
                 Some(it) => Some(
                     await_permit(
-                        shared,
+                        globals,
                         &mut signals,
                         (&server, it.id),
                         "nothing was installed",
-                        PERMIT_WITHIN,
+                        PERMIT_TIMEOUT,
                     )
                     .await?,
                 ),
-                None if is_alone => check_calm(&shared.client().status().await?).map(|()| None)?,
+                None if is_alone => {
+                    check_safe_without_permit(&globals.client().status().await?).map(|()| None)?
+                }
                 None => {
-                    let work = Work::Upgrade(version.to_owned());
-                    Some(take_permit(shared, &mut signals, &server, work, PERMIT_WITHIN).await?)
+                    let work = MaintenanceWork::Upgrade(version.to_owned());
+                    Some(take_permit(globals, &mut signals, &server, work, PERMIT_TIMEOUT).await?)
                 }
             };
             // A program that is open for writing cannot run.
             let kept = copy.persist(&old).map(drop).map_err(|it| it.error);
-            let installed = match kept.and_then(|()| File::open(&shared.data_dir)?.sync_all()) {
-                Ok(()) => install(shared, package).await,
+            let installed = match kept.and_then(|()| File::open(&globals.data_dir)?.sync_all()) {
+                Ok(()) => install(globals, package).await,
                 Err(error) => Err(error.to_string()),
             };
-            if let Err(why) = installed {
-                return go_back(shared, (&server, id), &old, &why).await;
+            if let Err(reason) = installed {
+                return roll_back(globals, (&server, id), &old, &reason).await;
             }
             id
         }
     };
     if let Some(id) = id {
-        finish(shared, &mut signals, id, &server).await?;
+        finish(globals, &mut signals, id, &server).await?;
     }
-    let which = if keep_old(shared, &server, (&old, &previous))? { "the old" } else { "this" };
-    tell_line(&format!(
+    let which =
+        if rotate_backup(globals, &server, (&old, &previous))? { "the old" } else { "this" };
+    eprint_line(&format!(
         "{server} runs baton {version}, and keeps {which} package as {}",
         previous.display()
     ));
     // The command that has started this one may be too old to say it.
-    let level = shared.client().status().await?.level;
-    level.and_then(|level| level.describe_next_raise()).inspect(|outlook| tell_line(outlook));
+    let level = globals.client().status().await?.level;
+    level.and_then(|level| level.describe_next_raise()).inspect(|outlook| eprint_line(outlook));
     Ok(Exit::Done)
 }
 
 /// Checks what a permit would ensure: the mesh keeps its voters, and no other work is under way.
-fn check_calm(status: &MeshStatus) -> Result<(), CommandError> {
+fn check_safe_without_permit(status: &MeshStatus) -> Result<(), CommandError> {
     let moving =
         status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_finished()));
     let (message, exit) = match (moving, status.maintenance.first()) {
@@ -148,12 +157,12 @@ fn check_calm(status: &MeshStatus) -> Result<(), CommandError> {
 }
 
 /// Waits for an upgrade that still runs, as in another terminal. It would look like an interrupted one, and be installed twice.
-fn await_turn(shared: &Shared) -> Result<File, CommandError> {
-    let path = shared.data_dir.join("upgrade.lock");
+fn lock_upgrade(globals: &GlobalOptions) -> Result<File, CommandError> {
+    let path = globals.data_dir.join("upgrade.lock");
     let failed = |error| CommandError::error(format!("{}: {error}", path.display()));
     let lock = access::FileAccess::Private.create_file(&path).map_err(failed)?;
     if lock.try_lock().is_err() {
-        tell_line("waits for an upgrade that is under way on this server");
+        eprint_line("waits for an upgrade that is under way on this server");
         lock.lock().map_err(failed)?;
     }
     Ok(lock)
@@ -161,16 +170,16 @@ fn await_turn(shared: &Shared) -> Result<File, CommandError> {
 
 /// Makes the package that was replaced the one to go back to, and returns whether it did. After the way back, `previous` stays as it
 /// is: otherwise the same command, repeated, would install the version that the person has just left.
-fn keep_old(
-    shared: &Shared,
+fn rotate_backup(
+    globals: &GlobalOptions,
     server: &str,
     (old, previous): (&Path, &Path),
 ) -> Result<bool, CommandError> {
     let has_gone_back = Package::read(previous)
-        .is_ok_and(|package| is_installed(shared, &package).unwrap_or(false));
+        .is_ok_and(|package| is_installed(globals, &package).unwrap_or(false));
     let kept =
         if has_gone_back { std::fs::remove_file(old) } else { std::fs::rename(old, previous) };
-    kept.and_then(|()| File::open(&shared.data_dir)?.sync_all()).map(|()| !has_gone_back).map_err(
+    kept.and_then(|()| File::open(&globals.data_dir)?.sync_all()).map(|()| !has_gone_back).map_err(
         |error| {
             CommandError::error(format!("{server} is upgraded, but {}: {error}", old.display()))
         },
@@ -178,27 +187,31 @@ fn keep_old(
 }
 
 /// Compares the programs, too, because two builds may have the same version.
-fn is_installed(shared: &Shared, package: &Package) -> Result<bool, CommandError> {
-    let system = System::here()?;
-    if system.installed.is_none() {
+fn is_installed(globals: &GlobalOptions, package: &Package) -> Result<bool, CommandError> {
+    let system = ServerPlatform::detect_local()?;
+    if system.installed_version.is_none() {
         return Err(CommandError::refused(
             "baton was copied to this server, and not installed: run the new binary's `baton install`, or replace the binary by hand \
              and restart the daemon",
         ));
     }
     // Not every system has cmp.
-    let compare = format!(r#"[ "$(sha256sum <"$program")" = "$(sha256sum <{INSTALLED})" ]"#);
-    let script = package.kind.unpack(&quoted(&shared.data_dir.to_string_lossy()), &compare);
-    Ok(package.has_version_of(&system)
-        && run_here(&script, Input::File(package.open()?))?.succeeded)
+    let compare = format!(r#"[ "$(sha256sum <"$program")" = "$(sha256sum <{INSTALLED_PATH})" ]"#);
+    let script =
+        package.kind.unpack_script(&shell_quote(&globals.data_dir.to_string_lossy()), &compare);
+    Ok(package.is_installed_on(&system)
+        && run_local(&script, Input::File(package.open()?))?.succeeded)
 }
 
 /// Writes the installed baton to a new file in `directory`.
-fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, CommandError> {
+fn copy_installed(
+    directory: &Path,
+    system: &ServerPlatform,
+) -> Result<NamedTempFile, CommandError> {
     let written = access::temporary_file(directory, ".baton-").and_then(|file| {
         match system.manager {
-            Manager::Dpkg => package::repack(file.path()).map_err(std::io::Error::other)?,
-            Manager::Rpm | Manager::None => _ = std::fs::copy(INSTALLED, &file)?,
+            PackageManager::Dpkg => package::repack(file.path()).map_err(std::io::Error::other)?,
+            PackageManager::Rpm | PackageManager::None => _ = std::fs::copy(INSTALLED_PATH, &file)?,
         }
         file.as_file().sync_all().map(|()| file)
     });
@@ -211,60 +224,62 @@ fn copy_installed(directory: &Path, system: &System) -> Result<NamedTempFile, Co
 }
 
 /// Installs a package, which restarts the daemon, and waits until the leader hears the new one.
-async fn install(shared: &Shared, package: &Package) -> Result<(), String> {
+async fn install(globals: &GlobalOptions, package: &Package) -> Result<(), String> {
     let input = Input::File(package.open().map_err(|failed| failed.message)?);
     // In a session of its own, so that neither Ctrl-C nor a lost login interrupts the package manager.
-    let script = format!("exec setsid --wait sh -c {}", quoted(&package.kind.install()));
-    let ended = tokio::task::block_in_place(|| run_here(&script, input));
-    package::check_installed(&ended.map_err(|failed| failed.message)?)?;
-    let until = Instant::now() + BACK_WITHIN;
+    let script =
+        format!("exec setsid --wait sh -c {}", shell_quote(&package.kind.install_script()));
+    let output = tokio::task::block_in_place(|| run_local(&script, input));
+    package::check_installed(&output.map_err(|failed| failed.message)?)?;
+    let deadline = Instant::now() + DAEMON_START_TIMEOUT;
     loop {
-        let why = match tokio::time::timeout(BACK_WITHIN, shared.client().status()).await {
-            Ok(Ok(status)) if is_heard(&status) => return Ok(()),
-            Ok(Ok(_)) => "its daemon does not reach the leader",
-            Ok(Err(_)) | Err(_) => "its daemon does not answer",
-        };
-        if Instant::now() >= until {
-            return Err(format!("{why} (journalctl -u baton)"));
+        let reason =
+            match tokio::time::timeout(DAEMON_START_TIMEOUT, globals.client().status()).await {
+                Ok(Ok(status)) if is_seen_by_leader(&status) => return Ok(()),
+                Ok(Ok(_)) => "its daemon does not reach the leader",
+                Ok(Err(_)) | Err(_) => "its daemon does not answer",
+            };
+        if Instant::now() >= deadline {
+            return Err(format!("{reason} (journalctl -u baton)"));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns whether a leader has answered, and has a report of this node. Older versions tell only the first.
-fn is_heard(status: &MeshStatus) -> bool {
+fn is_seen_by_leader(status: &MeshStatus) -> bool {
     let is_silent = status.silent.iter().flatten().any(|name| Some(name) == status.node.as_ref());
     status.there_twice.is_some() && !is_silent
 }
 
 /// Installs the old package again, and ends the maintenance.
-async fn go_back(
-    shared: &Shared,
+async fn roll_back(
+    globals: &GlobalOptions,
     (server, id): (&str, Option<MaintenanceId>),
     old: &Path,
-    why: &str,
+    reason: &str,
 ) -> CommandResult {
-    tell_line(&format!("the upgrade of {server} has failed: {why}"));
+    eprint_line(&format!("the upgrade of {server} has failed: {reason}"));
     let installed = match Package::read(old) {
         _ if !old.exists() => Ok(()),
         // Nothing may have changed, for example because another package manager runs.
-        Ok(package) if is_installed(shared, &package).unwrap_or(false) => Ok(()),
-        Ok(package) => install(shared, &package).await,
+        Ok(package) if is_installed(globals, &package).unwrap_or(false) => Ok(()),
+        Ok(package) => install(globals, &package).await,
         Err(failed) => Err(failed.message),
     };
-    if let Err(also) = installed {
+    if let Err(rollback_error) = installed {
         let next = id
             .map(|_| format!(". When the daemon runs again: baton return {server}"))
             .unwrap_or_default();
         let message = format!(
-            "the old package fails, too: {also}\nThe services keep running. The old package is {}{next}",
+            "the old package fails, too: {rollback_error}\nThe services keep running. The old package is {}{next}",
             old.display()
         );
         return Err(CommandError { message, exit: Exit::RollbackIncomplete });
     }
     let _ = std::fs::remove_file(old);
     if let Some(id) = id {
-        report_surely(shared, id, WorkState::Returned, server).await?;
+        report_with_retry(globals, id, WorkState::Returned, server).await?;
     }
     Err(CommandError { message: format!("{server} runs the old version"), exit: Exit::RolledBack })
 }

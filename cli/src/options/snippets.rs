@@ -11,14 +11,14 @@ use baton_rollout::cluster::settings::snippets::{
 
 /// Option for the own lines.
 #[derive(Debug, Default, clap::Args)]
-pub struct LinesOption {
+pub struct SnippetsOption {
     /// Directory with your own lines and the files beside them, or none: domain/*.conf for nginx in front of the group, site/*.conf for the
     /// nginx of a site, and php.conf for PHP-FPM. They replace the earlier ones.
     #[arg(long, value_name = "DIRECTORY")]
     lines: Option<PathBuf>,
 }
 
-impl LinesOption {
+impl SnippetsOption {
     pub fn is_given(&self) -> bool {
         self.lines.is_some()
     }
@@ -26,38 +26,42 @@ impl LinesOption {
     /// Reads the files; `None` without the option.
     pub fn read(&self) -> Result<Option<ConfigSnippets>, CommandError> {
         let read = |directory: &Path| {
-            let mut lines = ConfigSnippets::default();
+            let mut snippets = ConfigSnippets::default();
             if directory.as_os_str().eq_ignore_ascii_case("none") {
-                return Ok(lines);
+                return Ok(snippets);
             }
-            add(&mut lines, directory, "")?;
-            if lines.0.is_empty() {
+            read_directory(&mut snippets, directory, "")?;
+            if snippets.0.is_empty() {
                 return Err(format!(
                     "{} has no files. To remove all lines: --lines none",
                     directory.display()
                 ));
             }
-            Ok(lines)
+            Ok(snippets)
         };
         self.lines
             .as_deref()
             .map(read)
             .transpose()
-            .map_err(|why| CommandError::refused(format!("--lines: {why}")))
+            .map_err(|reason| CommandError::refused(format!("--lines: {reason}")))
     }
 }
 
-fn add(lines: &mut ConfigSnippets, directory: &Path, prefix: &str) -> Result<(), String> {
+fn read_directory(
+    snippets: &mut ConfigSnippets,
+    directory: &Path,
+    prefix: &str,
+) -> Result<(), String> {
     let unreadable = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
     for entry in directory.read_dir().map_err(|error| unreadable(directory, error))? {
         let file = entry.map_err(|error| unreadable(directory, error))?.path();
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let path = format!("{prefix}{name}");
         if matches!(path.as_str(), "domain" | "site") {
-            add(lines, &file, &format!("{path}/"))?;
-        } else if !is_of_tools(&name) {
-            lines.0.insert(path.clone(), Secret::default());
-            lines.check()?;
+            read_directory(snippets, &file, &format!("{path}/"))?;
+        } else if !is_ignored(&name) {
+            snippets.0.insert(path.clone(), Secret::default());
+            snippets.check()?;
             if !file.is_file() {
                 return Err(format!(
                     "{} is no plain file. A group has up to {SNIPPET_FILES_MAX}, without further directories",
@@ -69,14 +73,16 @@ fn add(lines: &mut ConfigSnippets, directory: &Path, prefix: &str) -> Result<(),
             if text.contains(text_file::is_escaped_byte) {
                 return Err(format!("{} is no text in UTF-8", file.display()));
             }
-            lines.0.insert(path, Secret(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")));
+            snippets
+                .0
+                .insert(path, Secret(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")));
         }
     }
-    lines.check()
+    snippets.check()
 }
 
 /// Whether an editor, a file manager or git has left a file.
-fn is_of_tools(name: &str) -> bool {
+fn is_ignored(name: &str) -> bool {
     [".git", "._", ".#", ".DS_Store", "README", "Thumbs.db"]
         .iter()
         .any(|start| name.starts_with(start))
@@ -93,19 +99,19 @@ mod tests {
         files
             .iter()
             .for_each(|(path, text)| std::fs::write(directory.path().join(path), text).unwrap());
-        let option = LinesOption { lines: Some(directory.path().to_owned()) };
-        option.read().map(|lines| lines.unwrap().hash()).map_err(|failed| failed.message)
+        let option = SnippetsOption { lines: Some(directory.path().to_owned()) };
+        option.read().map(|snippets| snippets.unwrap().hash()).map_err(|failed| failed.message)
     }
 
     #[test]
-    fn files_as_people_save_them_are_the_clean_ones() {
+    fn bom_crlf_and_editor_files_are_ignored() {
         let saved =
             [("site/a.conf", "\u{feff}deny all;\r\n"), ("site/a.conf~", ""), (".DS_Store", "\0")];
         assert_eq!(read(&saved).unwrap(), read(&[("site/a.conf", "deny all;\n")]).unwrap());
     }
 
     #[test]
-    fn a_file_without_a_place_and_an_empty_directory_are_refused() {
+    fn misplaced_file_and_empty_directory_are_rejected() {
         assert!(read(&[("a.conf", "")]).unwrap_err().contains("has no place"));
         assert!(read(&[]).unwrap_err().contains("--lines none"));
     }

@@ -9,13 +9,13 @@ use baton_base::id::{GroupName, NodeName};
 use baton_rollout::cluster::settings::definition::BuildLocation;
 use serde::{Deserialize, Serialize};
 
-use crate::options::shared::Shared;
+use crate::options::global::GlobalOptions;
 use crate::provision::balancers;
 use crate::provision::settings::{await_joined, await_serving};
 
 /// Roles that a server gets in one group.
 #[derive(Serialize, Deserialize)]
-pub struct Succession {
+pub struct RoleAssignment {
     pub group: GroupName,
     pub server: NodeName,
     pub serves: bool,
@@ -23,8 +23,8 @@ pub struct Succession {
     pub builds: bool,
 }
 
-impl Succession {
-    pub fn of(roles: &ServerRoles, group: &GroupName, server: &NodeName) -> Self {
+impl RoleAssignment {
+    pub fn new(roles: &ServerRoles, group: &GroupName, server: &NodeName) -> Self {
         Self {
             group: group.clone(),
             server: server.clone(),
@@ -35,7 +35,7 @@ impl Succession {
     }
 
     /// Gives the orders, and waits for their effect. Returns the lines for a person.
-    pub async fn carry_out(&self, shared: &Shared) -> Result<Vec<String>, CommandError> {
+    pub async fn apply(&self, globals: &GlobalOptions) -> Result<Vec<String>, CommandError> {
         let (group, named) =
             (&self.group, |is: bool| Vec::from_iter(is.then(|| self.server.clone())));
         let request = DefinitionRequest {
@@ -45,28 +45,37 @@ impl Succession {
             person: user_name(),
             ..Default::default()
         };
-        shared.client().define_group(&group, &request).await?;
-        await_joined(shared, group, &request.servers).await?;
+        globals.client().define_group(&group, &request).await?;
+        await_joined(globals, group, &request.servers).await?;
         let mut lines =
             Vec::from_iter(self.builds.then(|| format!("{} builds for {group}", self.server)));
         if self.balances
-            || crate::provision::settings::view_of(shared, group).await?.settings.behind.is_some()
+            || crate::provision::settings::fetch_group(globals, group)
+                .await?
+                .settings
+                .behind
+                .is_some()
         {
-            lines.extend(balancers::finish(shared, group, &request.balancers).await?);
+            lines.extend(balancers::finish_setup(globals, group, &request.balancers).await?);
         }
         if self.serves {
-            lines.push(await_serving(shared, group, &request.servers).await?);
+            lines.push(await_serving(globals, group, &request.servers).await?);
         }
         if self.balances {
-            lines.extend(crate::provision::proxies::apply(shared, group, true).await?);
+            lines.extend(
+                crate::provision::proxy_trust::restart_if_needed(globals, group, true).await?,
+            );
         }
         Ok(lines)
     }
 }
 
 /// Removes a dead server, so that its name is free. Returns the permit that it still holds.
-pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String>, CommandError> {
-    let client = shared.client();
+pub async fn remove_dead_server(
+    globals: &GlobalOptions,
+    name: &NodeName,
+) -> Result<Option<String>, CommandError> {
+    let client = globals.client();
     let permit = client.permits().await?.into_iter().find(|permit| permit.node == name.as_str());
     if client.remove_node(&name, &AdminRequest { person: user_name() }).await?.waits_for_quorum {
         let text = format!(
@@ -78,7 +87,7 @@ pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String
 }
 
 /// Says how the permit of a removed server ends.
-pub fn open_permit(name: &NodeName, permit: &str) -> String {
+pub fn open_permit_hint(name: &NodeName, permit: &str) -> String {
     format!(
         "the old {name} holds permit {permit}, which counts until you state that it is powered off: baton rollout override {permit} --fenced --reason WHY"
     )

@@ -10,114 +10,121 @@ use baton_provision::provisioning::{GroupBlueprint, GroupRole, PlanSummary, Prov
 use baton_rollout::cluster::document::GroupDocument;
 use serde_json::json;
 
-use crate::options::document::outdated_file;
+use crate::options::document::outdated_file_error;
 use crate::options::domain::DomainOptions;
-use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Server, Yes};
-use crate::provision::removal::{in_words, roles_here, undo_here};
+use crate::options::global::GlobalOptions;
+use crate::provision::removal::{describe_kept, local_roles, undo_local};
+use crate::provision::servers::{self, ConfirmOptions, ProvisionTarget};
 use crate::provision::settings::await_joined;
-use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::{done, tell_line};
+use crate::ssh::steps::{MeshHandle, SetupStep};
+use crate::terminal::output::{eprint_line, print_done};
 
 /// Arguments of the command.
-pub struct ForDocument {
+pub struct PrepareFromFile {
     pub document: GroupDocument,
     pub site: DomainOptions,
-    pub consent: Yes,
+    pub consent: ConfirmOptions,
     pub allow_removal: bool,
     pub keep_config: bool,
     pub dry_run: bool,
 }
 
-impl ForDocument {
-    pub async fn run(self, shared: &Shared) -> CommandResult {
+impl PrepareFromFile {
+    pub async fn run(self, globals: &GlobalOptions) -> CommandResult {
         let (Self { document, site, .. }, group) = (&self, &self.document.name);
-        site.check_beside(document)?;
+        site.check_matches_document(document)?;
         // The same run of Ansible may just have restarted the daemon.
-        await_joined(shared, group, &[]).await?;
-        let (status, present) = (shared.client().status().await?, roles_here(shared, group).await?);
-        let own: NodeName =
+        await_joined(globals, group, &[]).await?;
+        let (status, current) =
+            (globals.client().status().await?, local_roles(globals, group).await?);
+        let local_name: NodeName =
             status.node.as_deref().unwrap_or_default().parse().map_err(CommandError::error)?;
         let role = GroupRole {
-            serves: document.servers.contains(&own) || present.is_some_and(|roles| roles.service),
-            has_domains: document.balancers.contains(&own),
-            builds: document.builder.as_ref() == Some(&own),
+            serves: document.servers.contains(&local_name)
+                || current.is_some_and(|roles| roles.service),
+            has_domains: document.balancers.contains(&local_name),
+            builds: document.builder.as_ref() == Some(&local_name),
         };
         let (grant, lines) =
             (SiteGrant::load(group).map_err(CommandError::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
-        self.check_change(shared).await?;
+        self.check_change(globals).await?;
         let (agreement, here) =
-            (self.consent.agreement(lines.as_ref()), Mesh::Here(shared.clone()));
+            (self.consent.confirmation(lines.as_ref()), MeshHandle::Local(globals.clone()));
         let blueprint = GroupBlueprint {
             settings: SettingsView::for_provisioning(document),
             snippets: lines,
-            certificate: site.bundle()?,
+            certificate: site.read_certificate()?,
             takes_domains: self.allow_removal
                 && status.group(group).is_some_and(|view| view.version.is_some()),
             ..GroupBlueprint::default()
         };
-        let has_lines = status.group(group).is_some_and(|view| !view.settings.lines.is_empty());
-        if has_lines && blueprint.snippets.is_none() && !blueprint.snippet_targets(role).is_empty()
+        let has_snippets = status.group(group).is_some_and(|view| !view.settings.lines.is_empty());
+        if has_snippets
+            && blueprint.snippets.is_none()
+            && !blueprint.snippet_targets(role).is_empty()
         {
-            tell_line(&format!(
+            eprint_line(&format!(
                 "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: baton doctor"
             ));
         }
-        let wanted = RemainingRoles {
+        let desired = RemainingRoles {
             service: role.serves,
             frontend: role.has_domains || (role.serves && !document.behind.is_empty()),
             builds: role.builds,
         };
         let has_site = baton_host::site::include_path(group, "rules").exists()
             && baton_host::site::nginx_file(group).exists();
-        let is_left_over = present.is_some_and(|roles| {
-            (grant.is_some() && !wanted.frontend && !roles.frontend)
-                || (has_site && !wanted.service)
+        let is_left_over = current.is_some_and(|roles| {
+            (grant.is_some() && !desired.frontend && !roles.frontend)
+                || (has_site && !desired.service)
         });
         let request =
             ProvisionRequest { keeps_config: self.keep_config, ..blueprint.request(group, role) };
         if self.dry_run {
-            let mut plan: PlanSummary = here.take(Step::Plan(Box::new(request))).await?;
+            let mut plan: PlanSummary = here.run_step(SetupStep::Plan(Box::new(request))).await?;
             plan.changes.extend(
                 is_left_over.then(|| format!("remove the site that {group} no longer has here")),
             );
-            let words =
+            let message =
                 [plan.changes.as_slice(), &["nothing was changed".to_owned()]].concat().join("\n");
-            done(
-                shared.output,
+            print_done(
+                globals.output,
                 json!({"group": group, "changed": !plan.changes.is_empty(), "changes": plan.changes}),
-                &words,
+                &message,
             );
             return Ok(Exit::Done);
         }
         // A daemon that reads the group's table joins it, which the order that names this server does in good time.
-        let server = Server {
-            name: own.to_string(),
+        let server = ProvisionTarget {
+            name: local_name.to_string(),
             access: here,
-            reloads: present.is_some_and(|roles| roles.service) || role.builds,
+            needs_reload: current.is_some_and(|roles| roles.service) || role.builds,
         };
         let changed =
-            preparation::prepare(shared, vec![server], |_| request.clone(), agreement).await?;
+            servers::provision(globals, vec![server], |_| request.clone(), agreement).await?;
         if is_left_over {
-            tell_line(&in_words(own.as_str(), &undo_here(shared, group, wanted).await?));
+            eprint_line(&describe_kept(
+                local_name.as_str(),
+                &undo_local(globals, group, desired).await?,
+            ));
         }
-        let words = if role.serves || role.has_domains || role.builds {
+        let state = if role.serves || role.has_domains || role.builds {
             "is prepared for"
         } else {
             "has no role in"
         };
-        done(
-            shared.output,
+        print_done(
+            globals.output,
             json!({"group": group, "changed": changed || is_left_over}),
-            &format!("{own} {words} {group}"),
+            &format!("{local_name} {state} {group}"),
         );
         Ok(Exit::Done)
     }
 
     /// Refuses a file before it changes this server, if `group apply` would refuse it afterwards.
-    async fn check_change(&self, shared: &Shared) -> Result<(), CommandError> {
-        let (client, mut after) = (shared.client(), self.document.clone());
+    async fn check_change(&self, globals: &GlobalOptions) -> Result<(), CommandError> {
+        let (client, mut after) = (globals.client(), self.document.clone());
         let DocumentView { exists, generation, document: before } =
             client.document(&after.name).await?;
         let nodes = client.nodes().await?;
@@ -135,8 +142,8 @@ impl ForDocument {
         };
         let preview = client.replace_document(&after.name, &request).await?;
         if preview.overwrites && !self.dry_run {
-            preview.differences.iter().for_each(|change| tell_line(&change.to_string()));
-            return Err(outdated_file(generation));
+            preview.differences.iter().for_each(|change| eprint_line(&change.to_string()));
+            return Err(outdated_file_error(generation));
         }
         Ok(())
     }

@@ -10,14 +10,14 @@ use baton_files::paths::{DATA_DIR, SOCKET_NAME};
 use clap::Args;
 
 use crate::laptop::{Laptop, relay};
-use crate::ssh::destination;
-use crate::terminal::Terminal;
-use crate::terminal::output::Format;
+use crate::ssh::parse_destination;
+use crate::terminal::TerminalConsole;
+use crate::terminal::output::OutputFormat;
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of all commands")]
-pub struct Shared {
+pub struct GlobalOptions {
     /// Directory of this node's keys, state and releases.
     #[arg(long, global = true, env = "BATON_DATA_DIR", default_value = DATA_DIR)]
     pub data_dir: PathBuf,
@@ -37,7 +37,7 @@ pub struct Shared {
     pub remote: Vec<String>,
     /// Output format.
     #[arg(short, long, global = true, value_enum, ignore_case = true, default_value = "text")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Servers on which the command works, if not on this machine.
     #[arg(skip)]
     pub laptop: Option<Laptop>,
@@ -48,19 +48,19 @@ pub struct Shared {
 
 /// An empty text stands for this machine.
 fn destination_or_none(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Ok(String::new()) } else { destination(text.trim()) }
+    if text.trim().is_empty() { Ok(String::new()) } else { parse_destination(text.trim()) }
 }
 
-impl Shared {
+impl GlobalOptions {
     /// Returns the servers of `--ssh`.
-    pub fn named_servers(&self) -> impl Iterator<Item = &String> {
+    pub fn ssh_servers(&self) -> impl Iterator<Item = &String> {
         self.ssh.iter().filter(|it| !it.is_empty() && !relay::is_relayed())
     }
 
     /// Returns whether the options say that a node of this machine is meant.
-    pub fn names_node(&self) -> bool {
-        let is_declined = !self.ssh.is_empty() || std::env::var_os("BATON_SSH").is_some();
-        is_declined || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
+    pub fn targets_local_node(&self) -> bool {
+        let is_ssh_set = !self.ssh.is_empty() || std::env::var_os("BATON_SSH").is_some();
+        is_ssh_set || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
     }
 
     /// Returns a client for the node on which the command works.
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     /// Refuses the first of these options that is given, if the command has only a key.
-    pub fn refuse_from_outside(&self, options: &[(&str, bool)]) -> Result<(), CommandError> {
+    pub fn reject_with_remote(&self, options: &[(&str, bool)]) -> Result<(), CommandError> {
         match options.iter().find(|(_, is_given)| *is_given && self.outside.is_some()) {
             Some((option, _)) => Err(CommandError::refused(format!(
                 "{option} works only on a server of the mesh, without --remote"
@@ -79,18 +79,18 @@ impl Shared {
     }
 
     /// Returns this command as the code that works for it sees it.
-    pub fn context(&self) -> ClientContext {
+    pub fn client_context(&self) -> ClientContext {
         ClientContext {
             client: self.client(),
             data_dir: self.data_dir.clone(),
             socket: self.socket_path(),
-            console: Arc::new(Terminal(self.output)),
+            console: Arc::new(TerminalConsole(self.output)),
         }
     }
 
     /// Prints a line about the progress, if a person reads the output.
-    pub fn tell(&self, text: impl FnOnce() -> String) {
-        self.context().print_progress(text);
+    pub fn print_progress(&self, text: impl FnOnce() -> String) {
+        self.client_context().print_progress(text);
     }
 
     /// Returns the path of the socket on which the node of this machine answers.

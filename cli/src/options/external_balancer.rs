@@ -8,11 +8,11 @@ use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork}
 
 /// Options for a group whose users come through a balancer that baton cannot read.
 #[derive(Debug, Default, clap::Args)]
-pub struct BehindOptions {
+pub struct ExternalBalancerOptions {
     /// Addresses or networks from which a cloud's balancer, Caddy or the like connects, separated by commas, or none. Each server then gets its own nginx in
     /// front of two slots, and that balancer sees no deployment.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
-    behind: Vec<Typed>,
+    behind: Vec<NetworkArg>,
     /// Port at which that nginx takes the balancer's requests [default: 80].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     front_port: Option<u16>,
@@ -20,27 +20,27 @@ pub struct BehindOptions {
 
 /// Value of `--behind`; `None` for the word none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Typed(Option<IpNetwork>);
+struct NetworkArg(Option<IpNetwork>);
 
-fn parse_network(text: &str) -> Result<Typed, String> {
-    IpNetwork::parse_or_none(text).map(Typed)
+fn parse_network(text: &str) -> Result<NetworkArg, String> {
+    IpNetwork::parse_or_none(text).map(NetworkArg)
 }
 
-impl BehindOptions {
+impl ExternalBalancerOptions {
     /// Returns whether any of the options is given.
-    pub fn are_given(&self) -> bool {
+    pub fn is_any_set(&self) -> bool {
         !self.behind.is_empty() || self.front_port.is_some()
     }
 
     /// Returns the outer balancer after these options.
-    pub fn applied_to(
+    pub fn apply_to(
         &self,
-        before: Option<&ExternalBalancer>,
+        current: Option<&ExternalBalancer>,
     ) -> Result<Option<ExternalBalancer>, CommandError> {
-        let networks = match before {
-            _ if self.behind == [Typed(None)] => return Ok(None),
+        let networks = match current {
+            _ if self.behind == [NetworkArg(None)] => return Ok(None),
             _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect_set(),
-            Some(before) => before.networks.clone(),
+            Some(current) => current.networks.clone(),
             None if self.front_port.is_some() => {
                 return Err(CommandError::refused("--front-port needs --behind"));
             }
@@ -48,13 +48,13 @@ impl BehindOptions {
         };
         Ok(Some(ExternalBalancer {
             networks,
-            port: self.front_port.or(before.map(|it| it.port)).unwrap_or(DEFAULT_FRONT_PORT),
+            port: self.front_port.or(current.map(|it| it.port)).unwrap_or(DEFAULT_FRONT_PORT),
         }))
     }
 }
 
 /// Returns what a person has to set in the outer balancer.
-pub fn next_step(behind: &ExternalBalancer) -> String {
+pub fn setup_instructions(behind: &ExternalBalancer) -> String {
     format!(
         "let your balancer send to port {} of each server by HTTP, and check {HEALTH_PATH} there",
         behind.port

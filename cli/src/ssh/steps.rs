@@ -24,63 +24,66 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
-use super::{Input, Remote};
+use super::{Input, SshSession};
 use crate::laptop::relay;
-use crate::options::shared::Shared;
-use crate::provision::succession::{Succession, make_room};
+use crate::options::global::GlobalOptions;
+use crate::provision::replacement::{RoleAssignment, remove_dead_server};
 
 /// Time limit for the new servers to connect to each other and to become voters.
-const COMPLETE_WITHIN: Duration = Duration::from_secs(20);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Pause between two looks at the mesh.
-pub const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Way to a daemon of the mesh. Cheap to clone.
 #[derive(Clone)]
-pub enum Mesh {
-    Here(Shared),
-    There(Arc<Remote>),
+pub enum MeshHandle {
+    Local(GlobalOptions),
+    Ssh(Arc<SshSession>),
 }
 
-impl Mesh {
+impl MeshHandle {
     /// Returns the mesh of this machine, or that of the laptop's project.
-    pub fn of(shared: &Shared) -> Result<Self, CommandError> {
-        Ok(match &shared.laptop {
-            Some(laptop) => Self::There(Arc::new(laptop.enter()?)),
-            None => Self::Here(shared.clone()),
+    pub fn connect(globals: &GlobalOptions) -> Result<Self, CommandError> {
+        Ok(match &globals.laptop {
+            Some(laptop) => Self::Ssh(Arc::new(laptop.connect()?)),
+            None => Self::Local(globals.clone()),
         })
     }
 
     /// Returns the status. Every released baton answers this and [`Self::nodes`], so an upgrade needs nothing else.
     pub async fn status(&self) -> Result<MeshStatus, CommandError> {
         match self {
-            Self::Here(shared) => shared.client().status().await,
-            Self::There(server) => server.ask("status", Input::Nothing),
+            Self::Local(globals) => globals.client().status().await,
+            Self::Ssh(server) => server.run_json("status", Input::Empty),
         }
     }
 
     pub async fn nodes(&self) -> Result<Vec<NodeView>, CommandError> {
         match self {
-            Self::Here(shared) => shared.client().nodes().await,
-            Self::There(server) => server.ask("nodes", Input::Nothing),
+            Self::Local(globals) => globals.client().nodes().await,
+            Self::Ssh(server) => server.run_json("nodes", Input::Empty),
         }
     }
 
     /// Takes a step of the setup, and returns its result.
-    pub async fn take<T: DeserializeOwned>(&self, step: Step) -> Result<T, CommandError> {
+    pub async fn run_step<T: DeserializeOwned>(&self, step: SetupStep) -> Result<T, CommandError> {
         match self {
-            Self::Here(shared) => {
-                serde_json::from_slice(step.take(shared).await?.to_string().as_bytes())
+            Self::Local(globals) => {
+                serde_json::from_slice(step.execute(globals).await?.to_string().as_bytes())
                     .map_err(CommandError::error)
             }
-            Self::There(server)
-                if matches!(step, Step::Plan(_) | Step::Prepare { .. } | Step::Undo(_)) =>
+            Self::Ssh(server)
+                if matches!(
+                    step,
+                    SetupStep::Plan(_) | SetupStep::Prepare { .. } | SetupStep::Undo(_)
+                ) =>
             {
-                super::progress::ask(server, "setup-step", &json!(step).to_string())
+                super::progress::run_json(server, "setup-step", &json!(step).to_string())
             }
             // Its refusal is that of the mesh, whichever server is asked.
-            Self::There(server) if matches!(step, Step::Preview(_)) => server
-                .ask("setup-step", Input::Text(&json!(step).to_string()))
+            Self::Ssh(server) if matches!(step, SetupStep::Preview(_)) => server
+                .run_json("setup-step", Input::Text(&json!(step).to_string()))
                 .map_err(|mut failed| {
                     if matches!(failed.exit, Exit::Refused | Exit::Conflict) {
                         failed.message = failed
@@ -90,14 +93,16 @@ impl Mesh {
                     }
                     failed
                 }),
-            Self::There(server) => server.ask("setup-step", Input::Text(&json!(step).to_string())),
+            Self::Ssh(server) => {
+                server.run_json("setup-step", Input::Text(&json!(step).to_string()))
+            }
         }
     }
 }
 
 /// Step of a setup, which root takes on one server.
 #[derive(Serialize, Deserialize)]
-pub enum Step {
+pub enum SetupStep {
     /// Says whether this server can let others in.
     CanAdmit,
     /// Gives the id of the mesh from which this one was imported, if any.
@@ -125,7 +130,7 @@ pub enum Step {
     /// Removes a dead server. Gives the permit that it still holds.
     MakeRoom(NodeName),
     /// Gives roles to the successor of a dead server. Gives the lines for a person.
-    Succeed(Succession),
+    Succeed(RoleAssignment),
     /// Ends the build of an upload.
     CancelBuild(ChunkHash),
     /// Gives the changes that a request would make.
@@ -156,14 +161,14 @@ pub enum Step {
     Effects(GroupName),
 }
 
-impl Step {
+impl SetupStep {
     /// Takes the step on this server.
-    pub async fn take(self, shared: &Shared) -> Result<Value, CommandError> {
-        let context = shared.context();
+    pub async fn execute(self, globals: &GlobalOptions) -> Result<Value, CommandError> {
+        let context = globals.client_context();
         Ok(match self {
             Self::CanAdmit => json!(token::can_issue(&context)),
             Self::Predecessor => {
-                json!(import::predecessor(&shared.data_dir).map(|it| it.to_string()))
+                json!(import::predecessor(&globals.data_dir).map(|it| it.to_string()))
             }
             Self::Token(role) => json!(
                 token::issue(
@@ -178,9 +183,9 @@ impl Step {
             }
             Self::OwnKey => json!(
                 keys::local_signer(&context)?
-                    .map(|it| (it.credential().key, it.credential().rights.clone()))
+                    .map(|signer| (signer.credential().key, signer.credential().rights.clone()))
             ),
-            Self::Deployers => json!(shared.client().deployers().await?),
+            Self::Deployers => json!(globals.client().deployers().await?),
             Self::LetDeploy(key, group) => {
                 json!(credential::grant_deploy(&context, key, &group).await?)
             }
@@ -200,13 +205,15 @@ impl Step {
                     .map_err(CommandError::refused)?
                     .proposal(target)
             ),
-            Self::Convert(group, target, seen) => {
-                crate::provision::conversion::here(shared, &group, target, &seen)
+            Self::Convert(group, target, confirmed) => {
+                crate::provision::conversion::convert_local(globals, &group, target, &confirmed)
                     .await
                     .map(|()| Value::Null)?
             }
-            Self::Complete => json!(complete(shared, &[]).await?),
-            Self::CompleteWithout(silent) => json!(complete(shared, &silent).await?),
+            Self::Complete => json!(wait_until_converged(globals, &[]).await?),
+            Self::CompleteWithout(unreachable_servers) => {
+                json!(wait_until_converged(globals, &unreachable_servers).await?)
+            }
             Self::Describe(group) => {
                 json!(
                     block_in_place(|| ServerTemplate::from_this_server(&group))
@@ -214,16 +221,16 @@ impl Step {
                 )
             }
             Self::Certificate(group) => json!(frontend::local_certificate(&group)),
-            Self::Roles(name) => json!(shared.client().roles(&name).await?),
-            Self::MakeRoom(name) => json!(make_room(shared, &name).await?),
-            Self::Succeed(succession) => json!(succession.carry_out(shared).await?),
+            Self::Roles(name) => json!(globals.client().roles(&name).await?),
+            Self::MakeRoom(name) => json!(remove_dead_server(globals, &name).await?),
+            Self::Succeed(assignment) => json!(assignment.apply(globals).await?),
             Self::CancelBuild(upload) => {
                 baton_deploy::job::cancel(upload).await.map(|()| Value::Null)?
             }
             Self::Undo(group) => json!(
-                crate::provision::removal::undo_here(shared, &group, Default::default()).await?
+                crate::provision::removal::undo_local(globals, &group, Default::default()).await?
             ),
-            Self::StoredLines(group) => json!(stored_lines(shared, &group).await?),
+            Self::StoredLines(group) => json!(stored_snippets(globals, &group).await?),
             Self::LinesHere(group) => json!(baton_host::snippet_files::read_local(&group)),
             Self::StoreLines { group, lines, dry_run } => context
                 .client
@@ -248,42 +255,55 @@ impl Step {
 }
 
 /// Returns the lines that this server's daemon can read.
-async fn stored_lines(
-    shared: &Shared,
+async fn stored_snippets(
+    globals: &GlobalOptions,
     group: &GroupName,
 ) -> Result<Option<ConfigSnippets>, CommandError> {
     // The daemon would leave a file that this command can neither read nor delete.
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
-    let Some(file) = shared.client().lines_file(group).await? else { return Ok(None) };
+    let Some(file) = globals.client().lines_file(group).await? else { return Ok(None) };
     let read = std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
     read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
         .map_err(|error| CommandError::error(format!("{}: {error}", file.display())))
 }
 
-async fn complete(shared: &Shared, silent: &[String]) -> Result<MeshStatus, CommandError> {
-    let until = Instant::now() + COMPLETE_WITHIN;
+async fn wait_until_converged(
+    globals: &GlobalOptions,
+    unreachable_servers: &[String],
+) -> Result<MeshStatus, CommandError> {
+    let deadline = Instant::now() + CONVERGE_TIMEOUT;
     loop {
-        let seen = Observations::collect(&shared.client()).await?;
-        let mut findings = connections::check(&seen);
-        findings.retain(|finding| !finding.servers.iter().all(|server| silent.contains(server)));
-        let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
+        let observations = Observations::collect(&globals.client()).await?;
+        let mut problems = connections::check(&observations);
+        problems.retain(|problem| {
+            !problem.servers.iter().all(|server| unreachable_servers.contains(server))
+        });
+        let has_enough_voters =
+            observations.status.voters_to_spare > 0 || observations.status.members < 3;
         // A daemon that has restarted for its new key is connected a moment before the leader has its report.
-        let all_answer = seen.status.silent.iter().flatten().all(|server| silent.contains(server));
-        if findings.is_empty() && ((enough_vote && all_answer) || Instant::now() >= until) {
-            return Ok(seen.status);
+        let all_reachable = observations
+            .status
+            .silent
+            .iter()
+            .flatten()
+            .all(|server| unreachable_servers.contains(server));
+        if problems.is_empty()
+            && ((has_enough_voters && all_reachable) || Instant::now() >= deadline)
+        {
+            return Ok(observations.status);
         }
-        if Instant::now() >= until {
-            let findings: Vec<_> = findings
+        if Instant::now() >= deadline {
+            let problems: Vec<_> = problems
                 .iter()
-                .map(|finding| RenderedProblem::new(finding, relay::reader()).to_text())
+                .map(|problem| RenderedProblem::new(problem, relay::shell_context()).to_text())
                 .collect();
             return Err(CommandError::error(format!(
                 "{}\nThen check again: baton doctor",
-                findings.join("\n")
+                problems.join("\n")
             )));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -13,37 +13,37 @@ const PORT_LAST: u16 = 31_999;
 
 /// Node of the demo.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct DemoNode {
     /// Name: n1, n2, …
     pub name: String,
     /// Directory of the node.
     pub dir: PathBuf,
     /// Port at which other nodes reach the node.
-    pub mesh: u16,
+    pub mesh_port: u16,
     /// Port of the agent that the load balancer asks.
-    pub agent: u16,
+    pub agent_port: u16,
     /// Port of the service.
-    pub service: u16,
+    pub service_port: u16,
 }
 
-impl Node {
+impl DemoNode {
     /// Returns the socket of the API. Its path must be short: the limit is 107 bytes.
-    pub fn socket(&self) -> PathBuf {
+    pub fn socket_path(&self) -> PathBuf {
         self.dir.join("api.sock")
     }
 
     /// Returns the directory for keys, state and releases.
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
     /// Returns the file for the output of the daemon.
-    pub fn log(&self) -> PathBuf {
+    pub fn log_path(&self) -> PathBuf {
         self.dir.join("node.log")
     }
 
     /// Returns the config file.
-    pub fn config(&self) -> PathBuf {
+    pub fn config_path(&self) -> PathBuf {
         self.dir.join("node.toml")
     }
 
@@ -51,20 +51,20 @@ impl Node {
     pub fn config_text(&self, token: Option<&Path>, haproxy: Option<&Path>) -> String {
         let text = |path: &Path| toml::Value::String(path.display().to_string());
         let token = token.map(|file| format!("token_file = {}\n", text(file))).unwrap_or_default();
-        let reads =
+        let balancer_section =
             |socket| format!("\n[balancer]\ngroups = [\"web\"]\nhaproxy = {}\n", text(socket));
-        let balancer = haproxy.map(reads).unwrap_or_default();
+        let balancer = haproxy.map(balancer_section).unwrap_or_default();
         format!(
             "data_dir = {}\nname = \"{}\"\n{token}listen = \"127.0.0.1:{mesh}\"\n\
              advertise = [\"127.0.0.1:{mesh}\"]\nagent_check = \"127.0.0.1:{}\"\n\
              web_listen = \"off\"\napi_socket = {}\nrun_dir = {}\n\n[groups.web]\nvars = {{ port = \"{}\" }}\n{balancer}",
-            text(&self.data()),
+            text(&self.data_dir()),
             self.name,
-            self.agent,
-            text(&self.socket()),
+            self.agent_port,
+            text(&self.socket_path()),
             text(&self.dir.join("run")),
-            self.service,
-            mesh = self.mesh,
+            self.service_port,
+            mesh = self.mesh_port,
         )
     }
 }
@@ -73,16 +73,22 @@ impl Node {
 ///
 /// # Errors
 /// Fails if there are not enough free ports.
-pub fn lay_out(dir: &Path, nodes: usize) -> io::Result<(Vec<Node>, u16)> {
+pub fn allocate(dir: &Path, nodes: usize) -> io::Result<(Vec<DemoNode>, u16)> {
     let mut ports = free_ports(3 * nodes + 1)?.into_iter();
     let mut port = || ports.next().ok_or_else(|| io::Error::other("no free port"));
-    let front = port()?;
+    let frontend_port = port()?;
     let node = |n: usize, mesh, agent, service| {
         let name = format!("n{n}");
-        Node { dir: dir.join(&name), name, mesh, agent, service }
+        DemoNode {
+            dir: dir.join(&name),
+            name,
+            mesh_port: mesh,
+            agent_port: agent,
+            service_port: service,
+        }
     };
     let all = (1..=nodes).map(|n| Ok(node(n, port()?, port()?, port()?)));
-    Ok((all.collect::<io::Result<_>>()?, front))
+    Ok((all.collect::<io::Result<_>>()?, frontend_port))
 }
 
 /// Returns ports on which nobody listens. The search starts at a random port.
@@ -123,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentage_rounds_down_and_is_never_a_silent_one() {
+    fn percentage_rounds_down_and_zero_is_an_error() {
         assert_eq!(cap("10%", 20), Ok(2));
         assert_eq!(cap("10%", 29), Ok(2));
         assert_eq!(cap("3", 20), Ok(3));
@@ -136,10 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_have_ports_of_their_own_and_configs_that_name_them() {
-        let (nodes, front) = lay_out(Path::new("/tmp/btn-x"), 3).unwrap();
-        let mut ports: Vec<_> = nodes.iter().flat_map(|n| [n.mesh, n.agent, n.service]).collect();
-        ports.push(front);
+    fn nodes_get_distinct_ports_and_matching_configs() {
+        let (nodes, frontend_port) = allocate(Path::new("/tmp/btn-x"), 3).unwrap();
+        let mut ports: Vec<_> =
+            nodes.iter().flat_map(|n| [n.mesh_port, n.agent_port, n.service_port]).collect();
+        ports.push(frontend_port);
         ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 10);
@@ -148,7 +155,7 @@ mod tests {
         let table: toml::Table = text.parse().unwrap();
         assert_eq!(table["token_file"].as_str(), Some("/tmp/btn-x/token"));
         let port = table["groups"]["web"]["vars"]["port"].as_str().unwrap();
-        assert_eq!(port, node.service.to_string());
+        assert_eq!(port, node.service_port.to_string());
         assert!(!node.config_text(None, None).contains("token"));
     }
 }

@@ -1,0 +1,247 @@
+//! Place at which each command runs.
+
+use baton_api::exit::CommandError;
+
+use super::Command;
+use crate::commands::{config, env, group, key, level, release, rollout, server};
+use crate::laptop::relay::RelayInput;
+use crate::options::global::GlobalOptions;
+
+/// Place of a command that is typed on a laptop. On a server, all commands run there.
+#[derive(Debug)]
+pub enum CommandLocation {
+    /// This machine, whatever it remembers.
+    Local(LocalRequirement),
+    /// The command has work on both machines, or chooses its server itself.
+    Split(LocalRequirement),
+    /// The first server that answers.
+    AnyServer(RelayInput),
+    /// The server of `--ssh`, because the command is about the machine on which it runs.
+    NamedServer(RelayInput),
+}
+
+/// Need of a command that no laptop passes on.
+#[derive(Debug)]
+pub enum LocalRequirement {
+    /// The node of this machine, for which `--remote` is no substitute.
+    Node,
+    Nothing,
+}
+
+impl CommandLocation {
+    pub fn needs_node(&self) -> bool {
+        !matches!(
+            self,
+            Self::Local(LocalRequirement::Nothing) | Self::Split(LocalRequirement::Nothing)
+        )
+    }
+}
+
+impl Command {
+    /// Returns whether the command works with the key in `BATON_KEY`, through a server of `--remote`. Only a deployment prefers that to
+    /// the logins of a laptop, which can do more.
+    pub(super) fn uses_key(&self, globals: &GlobalOptions) -> bool {
+        use rollout::RolloutSubcommand::{Override, Pause, Resume};
+        match self {
+            _ if globals.remote.is_empty() => false,
+            Self::Deploy(_) | Self::Plan(_) => true,
+            _ if globals.laptop.is_some() => false,
+            Self::Rollout(Pause(_) | Resume(_) | Override { .. }) => false,
+            Self::Rollback(_) | Self::Rollout(_) => true,
+            Self::Logs(arguments) => !arguments.names_server(),
+            _ => false,
+        }
+    }
+
+    /// Refuses a command that would work on this machine as on a server. For a program that has no daemon.
+    pub(super) fn check_without_daemon(&self, globals: &GlobalOptions) -> Result<(), CommandError> {
+        const NEEDS_SERVER_MESSAGE: &str =
+            "this command needs a Linux server, and this baton is only for laptops";
+        let has_no_server = globals.laptop.is_none() && globals.remote.is_empty();
+        let advice = match (self, self.location()) {
+            (Self::Init(_), _) => return Ok(()),
+            (Self::Install(_) | Self::Demo(_) | Self::DemoService(_) | Self::DemoReaper(_), _)
+            | (_, CommandLocation::Local(LocalRequirement::Node)) => "Run it there",
+            (_, location)
+                if has_no_server
+                    && (location.needs_node()
+                        || matches!(self, Self::Deploy(_) | Self::Plan(_))) =>
+            {
+                "To name the servers for this directory: baton connect USER@SERVER. To set up new ones: baton init NAME --with USER@SERVER,…"
+            }
+            _ => return Ok(()),
+        };
+        Err(CommandError::refused(format!("{NEEDS_SERVER_MESSAGE}. {advice}")))
+    }
+
+    /// Returns the place. A command gets the laptop's standard input only if it reads a secret or runs a person's command: a script may
+    /// read its own lines from there.
+    #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default
+    pub(super) fn location(&self) -> CommandLocation {
+        use CommandLocation::{AnyServer, Local, NamedServer, Split};
+        let node_unless = |names_server: bool| {
+            if names_server { LocalRequirement::Nothing } else { LocalRequirement::Node }
+        };
+        match self {
+            Self::New(_)
+            | Self::Install(_)
+            | Self::Package(_)
+            | Self::Connect(_)
+            | Self::Demo(_)
+            | Self::DemoService(_)
+            | Self::DemoReaper(_)
+            | Self::Completions { .. }
+            | Self::Man { .. }
+            | Self::Config(config::ConfigSubcommand::Example { .. })
+            | Self::Release(release::ReleaseSubcommand::Sign(_))
+            | Self::Sign(_) => Local(LocalRequirement::Nothing),
+
+            Self::Daemon(_)
+            | Self::Init(_)
+            | Self::Receive
+            | Self::SetupStep
+            | Self::BuildJob { .. }
+            | Self::Level(level::Arguments { command: Some(level::LevelSubcommand::Highest) }) => {
+                Local(LocalRequirement::Node)
+            }
+
+            Self::Group(group::GroupSubcommand::Set(arguments))
+                if arguments.needs_server_access() =>
+            {
+                Split(LocalRequirement::Node)
+            }
+            Self::Server(server::Arguments {
+                command: Some(server::ServerSubcommand::Replace(arguments)),
+            }) if arguments.names_machine() => Split(LocalRequirement::Node),
+            Self::Deploy(_) | Self::Plan(_) => Split(LocalRequirement::Nothing),
+            Self::Logs(arguments) => Split(node_unless(arguments.names_server())),
+            Self::Run(arguments) => Split(node_unless(arguments.names_server())),
+            Self::Release(
+                release::ReleaseSubcommand::Seed(_) | release::ReleaseSubcommand::Get(_),
+            )
+            | Self::Seed(_)
+            | Self::Get(_)
+            | Self::Export(_)
+            | Self::Import(_)
+            | Self::Env(env::EnvSubcommand::Import { .. })
+            | Self::Server(server::Arguments { command: Some(server::ServerSubcommand::Add(_)) })
+            | Self::Group(
+                group::GroupSubcommand::Create(_)
+                | group::GroupSubcommand::Apply(_)
+                | group::GroupSubcommand::Convert(_)
+                | group::GroupSubcommand::Remove(_),
+            )
+            | Self::Adopt(_)
+            | Self::Upgrade(_)
+            | Self::Doctor
+            | Self::Web(_) => Split(LocalRequirement::Node),
+
+            Self::Guard(arguments) if arguments.all => Split(LocalRequirement::Node),
+            Self::Guard(_) => NamedServer(RelayInput::Inherit),
+            Self::Join(_)
+            | Self::Config(config::ConfigSubcommand::Set { value: None, .. })
+            | Self::Key(key::KeySubcommand::Use) => NamedServer(RelayInput::Secret),
+            Self::Leave(_)
+            | Self::Server(server::Arguments {
+                command: Some(server::ServerSubcommand::Prepare(_)),
+            })
+            | Self::Unadopt(_)
+            | Self::Lb(_)
+            | Self::Migrate(_)
+            | Self::Config(
+                config::ConfigSubcommand::Reload
+                | config::ConfigSubcommand::Set { .. }
+                | config::ConfigSubcommand::Unset { .. },
+            )
+            | Self::Follow(_)
+            | Self::Unfollow(_)
+            | Self::Release(release::ReleaseSubcommand::Scrub(_))
+            | Self::Scrub(_) => NamedServer(RelayInput::Empty),
+
+            Self::Env(env::EnvSubcommand::Set { .. }) | Self::Recover(_) => {
+                AnyServer(RelayInput::Secret)
+            }
+            Self::Env(
+                env::EnvSubcommand::Unset { .. }
+                | env::EnvSubcommand::Undo { .. }
+                | env::EnvSubcommand::List { .. },
+            )
+            | Self::Key(
+                key::KeySubcommand::New { .. }
+                | key::KeySubcommand::List
+                | key::KeySubcommand::Remove { .. },
+            )
+            | Self::Level(level::Arguments {
+                command: None | Some(level::LevelSubcommand::Show | level::LevelSubcommand::Raise),
+            })
+            | Self::Server(server::Arguments {
+                command:
+                    None
+                    | Some(
+                        server::ServerSubcommand::List
+                        | server::ServerSubcommand::Show { .. }
+                        | server::ServerSubcommand::Remove { .. }
+                        | server::ServerSubcommand::Replace(_)
+                        | server::ServerSubcommand::Off { .. }
+                        | server::ServerSubcommand::Allow { .. }
+                        | server::ServerSubcommand::Quarantine { .. },
+                    ),
+            })
+            | Self::Release(release::ReleaseSubcommand::List)
+            | Self::Releases
+            | Self::Rollback(_)
+            | Self::Status { .. }
+            | Self::Restart(_)
+            | Self::Drain(_)
+            | Self::Return(_)
+            | Self::Top(_)
+            | Self::Rollout(_)
+            | Self::Group(
+                group::GroupSubcommand::Set(_)
+                | group::GroupSubcommand::List
+                | group::GroupSubcommand::Maintenance(_)
+                | group::GroupSubcommand::Freeze(_)
+                | group::GroupSubcommand::Show { .. },
+            )
+            | Self::Token(_)
+            | Self::Task(_)
+            | Self::Job(_)
+            | Self::Gate(_)
+            | Self::Permit(_)
+            | Self::Events(_)
+            | Self::Notify(_)
+            | Self::Audit => AnyServer(RelayInput::Empty),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::cli::Cli;
+
+    #[test]
+    fn old_command_names_run_where_the_new_ones_do() {
+        let location = |line: &str| {
+            format!(
+                "{:?}",
+                Cli::try_parse_from(format!("baton {line}").split(' ')).unwrap().command.location()
+            )
+        };
+        for (old, new) in [
+            ("releases", "release list"),
+            ("seed build --version v1", "release seed build --version v1"),
+            ("sign build --version v1", "release sign build --version v1"),
+            ("get v1 --to build", "release get v1 --to build"),
+            ("scrub", "release scrub"),
+            ("unfollow", "follow remove"),
+            ("credential use", "key use"),
+            ("nodes add web3", "server add web3"),
+            ("node", "daemon"),
+        ] {
+            assert_eq!(location(old), location(new), "{old}");
+        }
+        assert_ne!(location("releases"), location("scrub"));
+    }
+}
