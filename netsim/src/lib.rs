@@ -16,26 +16,29 @@ mod report;
 mod run;
 mod scale;
 
-pub use faults::plan::Item;
+pub use faults::plan::PlanItemId;
 pub use faults::shrink::shrink;
-pub use report::restarts::Restart;
-pub use report::tally::Tally;
-pub use run::guard_trial::{GuardTrial, TrialEnd};
-pub use run::seed::{Failure, Options, Summary, run};
-pub use run::story::{Story, StoryError};
-pub use scale::measurement::{Large, Measures, Watcher, scale, watch};
+pub use report::restarts::RestartTimes;
+pub use report::tally::SimulationTally;
+pub use run::guard_trial::{GuardTrial, GuardTrialOutcome};
+pub use run::scenario::{Scenario, ScenarioError};
+pub use run::seed::{SimulationFailure, SimulationOptions, SimulationSummary, run};
+pub use scale::measurement::{LeaderObserver, ScaleOptions, ScaleResults, scale, watch};
 
 use baton_base::mutant::Mutant;
 
 /// Returns the options for a scenario of `netsim/scenarios/`, which becomes part of the program.
 macro_rules! scenario {
     ($file:literal) => {
-        Options::of(Story::built_in($file, include_str!(concat!("../scenarios/", $file))))
+        SimulationOptions::for_scenario(Scenario::built_in(
+            $file,
+            include_str!(concat!("../scenarios/", $file)),
+        ))
     };
 }
 
 /// Returns the mesh or the scenario in which to look for a mistake. Problems with voters show soonest where most members vote.
-pub fn options_for(mutant: Mutant) -> Options {
+pub fn options_for(mutant: Mutant) -> SimulationOptions {
     let (hosts, two_slots) = match mutant {
         Mutant::VoterIdReused => (7, false),
         Mutant::VotersIgnored => (5, false),
@@ -49,7 +52,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::NewFormTooEarly
         | Mutant::RiseWhileBehind
         | Mutant::NewRulesForOldEntry => {
-            return Options { hosts: 5, upgrades: true, ..Options::default() };
+            return SimulationOptions { hosts: 5, upgrades: true, ..SimulationOptions::default() };
         }
         Mutant::ShutdownUnseen | Mutant::ShutdownCutsRequests => {
             return scenario!("shutdowns.toml");
@@ -100,20 +103,22 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained
         | Mutant::TaskServerSkipped => {
-            return Options { hosts: 5, site: true, ..Options::default() };
+            return SimulationOptions { hosts: 5, site: true, ..SimulationOptions::default() };
         }
         Mutant::FailedSettingsStay
         | Mutant::SecretForAnyMember
         | Mutant::UnequalServerStarts
         | Mutant::VariablesByAnyOperator => {
-            return Options { hosts: 5, settings: true, ..Options::default() };
+            return SimulationOptions { hosts: 5, settings: true, ..SimulationOptions::default() };
         }
         Mutant::PortMovedInUse | Mutant::LeavesUndrained => {
-            return Options { hosts: 5, documents: true, ..Options::default() };
+            return SimulationOptions { hosts: 5, documents: true, ..SimulationOptions::default() };
         }
-        Mutant::OnceAfterSilence => return Options { hosts: 5, once: true, ..Options::default() },
+        Mutant::OnceAfterSilence => {
+            return SimulationOptions { hosts: 5, once: true, ..SimulationOptions::default() };
+        }
         Mutant::PortionByAnybody | Mutant::QuotaIgnored => {
-            return Options { hosts: 5, portions: true, ..Options::default() };
+            return SimulationOptions { hosts: 5, portions: true, ..SimulationOptions::default() };
         }
         Mutant::StaleSettingsStay => return scenario!("missed-secret.toml"),
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
@@ -122,7 +127,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::OldEvidence => (9, false),
         _ => (20, false),
     };
-    Options { hosts, two_slots, ..Options::default() }
+    SimulationOptions { hosts, two_slots, ..SimulationOptions::default() }
 }
 
 /// Deliberate mistakes that the simulator must catch.

@@ -1,6 +1,6 @@
 //! Command line of the simulator.
 
-mod guard;
+mod guard_commands;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +11,8 @@ use std::sync::mpsc;
 use anyhow::{Context as _, bail};
 use baton_base::mutant::Mutant;
 use baton_netsim::{
-    Failure, Item, Large, MUTANTS, Options, Story, Summary, Tally, options_for, run, scale, shrink,
+    MUTANTS, PlanItemId, ScaleOptions, Scenario, SimulationFailure, SimulationOptions,
+    SimulationSummary, SimulationTally, options_for, run, scale, shrink,
 };
 use clap::{Parser, Subcommand, ValueEnum};
 
@@ -115,9 +116,9 @@ enum Command {
         quiet: bool,
         /// Items of the fault plan to leave out, for example `1.3,2.7`.
         #[arg(long, value_delimiter = ',')]
-        without: Vec<Item>,
+        without: Vec<PlanItemId>,
         /// Deliberate mistake to make, as named by `mutants`.
-        #[arg(long, value_parser = mutant_named)]
+        #[arg(long, value_parser = parse_mutant)]
         mutant: Option<Mutant>,
         /// SVG file to write a picture of the run to.
         #[arg(long)]
@@ -151,9 +152,9 @@ enum Command {
         seed: u64,
         /// Faults of the scenario to leave out, for example `0.1,0.3`.
         #[arg(long, value_delimiter = ',')]
-        without: Vec<Item>,
+        without: Vec<PlanItemId>,
         /// Deliberate mistake to make, as named by `mutants`.
-        #[arg(long, value_parser = mutant_named)]
+        #[arg(long, value_parser = parse_mutant)]
         mutant: Option<Mutant>,
         /// SVG file to write a picture of the run to.
         #[arg(long)]
@@ -163,8 +164,8 @@ enum Command {
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let hosts = args.hosts.unwrap_or(Options::default().hosts);
-    let options = Options {
+    let hosts = args.hosts.unwrap_or(SimulationOptions::default().hosts);
+    let options = SimulationOptions {
         hosts,
         faults: !args.calm,
         two_slots: args.two_slots,
@@ -176,7 +177,7 @@ fn main() -> anyhow::Result<()> {
         once: args.once,
         churn: args.churn,
         portions: args.portions,
-        ..Options::default()
+        ..SimulationOptions::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     let threads = args.threads.unwrap_or_else(processors);
@@ -184,19 +185,26 @@ fn main() -> anyhow::Result<()> {
         Command::Explore { seeds, from, keep_going } => {
             explore(&options, from..from + seeds, threads, keep_going, args.output)
         }
-        Command::FalseAlarms { seeds, from } => guard::false_alarms(from..from + seeds, threads),
-        Command::Sensitivity { seeds } => guard::sensitivity(seeds, threads),
-        Command::Mutants { seeds } => mutants(&options, args.hosts, seeds, threads),
-        Command::Replay { seed, quiet, without, mutant, picture, shrink: smaller } => {
+        Command::FalseAlarms { seeds, from } => {
+            guard_commands::false_alarms(from..from + seeds, threads)
+        }
+        Command::Sensitivity { seeds } => guard_commands::sensitivity(seeds, threads),
+        Command::Mutants { seeds } => run_mutants(&options, args.hosts, seeds, threads),
+        Command::Replay { seed, quiet, without, mutant, picture, shrink: should_shrink } => {
             let without = BTreeSet::from_iter(without);
-            let options = Options { without, mutant, picture: picture.is_some(), ..options };
-            let loud = !quiet && !smaller;
-            match show_run(seed, Options { loud, ..options.clone() }, picture.as_deref())? {
+            let options =
+                SimulationOptions { without, mutant, picture: picture.is_some(), ..options };
+            let loud = !quiet && !should_shrink;
+            match run_and_draw(
+                seed,
+                SimulationOptions { verbose: loud, ..options.clone() },
+                picture.as_deref(),
+            )? {
                 Ok(summary) if quiet => println!("{}", summary.trace),
                 Ok(summary) => print_total(&summary.tally),
                 Err(failure) => {
-                    if smaller {
-                        show(&shrink(&failure));
+                    if should_shrink {
+                        print_failure(&shrink(&failure));
                     }
                     bail!("seed {seed}: {}", failure.reason);
                 }
@@ -205,18 +213,29 @@ fn main() -> anyhow::Result<()> {
         }
         Command::Scale { nodes, seed, full, rollout_seconds } => {
             let rollout_for = rollout_seconds.map(std::time::Duration::from_secs);
-            let meshes =
-                nodes.into_iter().map(|nodes| Large { nodes, seed, full, threads, rollout_for });
-            measure(meshes, args.output)
+            let meshes = nodes.into_iter().map(|nodes| ScaleOptions {
+                nodes,
+                seed,
+                full,
+                threads,
+                rollout_limit: rollout_for,
+            });
+            measure_meshes(meshes, args.output)
         }
         Command::Run { scenario, seed, without, mutant, picture } => {
-            let story = Story::open(&scenario)
+            let story = Scenario::open(&scenario)
                 .with_context(|| format!("{} cannot be read", scenario.display()))?;
             println!("{}", story.about);
-            let options = Options::of(story);
+            let options = SimulationOptions::for_scenario(story);
             let (without, picture_too) = (BTreeSet::from_iter(without), picture.is_some());
-            let options = Options { loud: true, without, mutant, picture: picture_too, ..options };
-            match show_run(seed, options, picture.as_deref())? {
+            let options = SimulationOptions {
+                verbose: true,
+                without,
+                mutant,
+                picture: picture_too,
+                ..options
+            };
+            match run_and_draw(seed, options, picture.as_deref())? {
                 Ok(summary) => print_total(&summary.tally),
                 Err(failure) => bail!("{}", failure.reason),
             }
@@ -225,18 +244,18 @@ fn main() -> anyhow::Result<()> {
     }
 }
 
-fn mutant_named(name: &str) -> Result<Mutant, String> {
+fn parse_mutant(name: &str) -> Result<Mutant, String> {
     let named = |mutant: &&Mutant| format!("{mutant:?}").eq_ignore_ascii_case(name);
     let names = || MUTANTS.map(|mutant| format!("{mutant:?}")).join(", ");
     MUTANTS.iter().find(named).copied().ok_or_else(|| format!("it is one of {}", names()))
 }
 
 /// Runs one seed, and writes its picture even if the run fails.
-fn show_run(
+fn run_and_draw(
     seed: u64,
-    options: Options,
+    options: SimulationOptions,
     picture: Option<&Path>,
-) -> anyhow::Result<Result<Summary, Failure>> {
+) -> anyhow::Result<Result<SimulationSummary, SimulationFailure>> {
     let outcome = run(seed, &options);
     let drawn = match &outcome {
         Ok(summary) => &summary.picture,
@@ -250,7 +269,7 @@ fn show_run(
 
 /// Calls `work` for each seed, on several threads, and passes each result to `take` as soon as it is ready. Stops when
 /// `take` returns `false`.
-fn each_seed<T: Send>(
+fn for_each_seed<T: Send>(
     seeds: Range<u64>,
     threads: usize,
     work: impl Fn(u64) -> T + Sync,
@@ -258,21 +277,21 @@ fn each_seed<T: Send>(
 ) {
     let next = AtomicU64::new(seeds.start);
     // The channel is bounded, so that no thread works far ahead of a result that ends the loop.
-    let (tell, told) = mpsc::sync_channel(threads);
+    let (sender, receiver) = mpsc::sync_channel(threads);
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            let (tell, next, work, end) = (tell.clone(), &next, &work, seeds.end);
+            let (sender, next, work, end) = (sender.clone(), &next, &work, seeds.end);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end || tell.send((seed, work(seed))).is_err() {
+                    if seed >= end || sender.send((seed, work(seed))).is_err() {
                         return;
                     }
                 }
             });
         }
-        drop(tell);
-        for (seed, outcome) in told {
+        drop(sender);
+        for (seed, outcome) in receiver {
             if !take(seed, outcome) {
                 // Start no more seeds, but wait for the lower ones that already run: the lowest failure counts.
                 next.store(seeds.end, Ordering::Relaxed);
@@ -282,26 +301,26 @@ fn each_seed<T: Send>(
 }
 
 fn explore(
-    options: &Options,
+    options: &SimulationOptions,
     seeds: Range<u64>,
     threads: usize,
     keep_going: bool,
     format: Format,
 ) -> anyhow::Result<()> {
-    let begun = std::time::Instant::now();
-    let mut failed: Vec<Failure> = Vec::new();
-    let mut total = Tally::default();
-    each_seed(
+    let started = std::time::Instant::now();
+    let mut failed: Vec<SimulationFailure> = Vec::new();
+    let mut total = SimulationTally::default();
+    for_each_seed(
         seeds,
         threads,
         |seed| run(seed, options),
         |seed, outcome| {
             match outcome {
-                Ok(it) => {
+                Ok(summary) => {
                     if format == Format::Text {
-                        println!("{}", line(seed, &it));
+                        println!("{}", format_summary(seed, &summary));
                     }
-                    total.add(&it.tally);
+                    total.add(&summary.tally);
                 }
                 Err(failure) => {
                     eprintln!("{seed}: FAILED: {}", failure.reason);
@@ -313,7 +332,7 @@ fn explore(
     );
     match format {
         Format::Text => {
-            let took = begun.elapsed().as_secs_f64();
+            let took = started.elapsed().as_secs_f64();
             println!("{took:.0} s, {:.2} seeds a second", total.seeds as f64 / took);
             print_total(&total);
         }
@@ -322,7 +341,7 @@ fn explore(
     failed.sort_by_key(|failure| failure.seed);
     let Some(first) = failed.first() else { return Ok(()) };
     if !keep_going {
-        show(&shrink(first));
+        print_failure(&shrink(first));
     }
     let numbers: Vec<_> = failed.iter().map(|failure| failure.seed).collect();
     bail!(
@@ -332,22 +351,22 @@ fn explore(
     )
 }
 
-fn line(seed: u64, it: &Summary) -> String {
+fn format_summary(seed: u64, summary: &SimulationSummary) -> String {
     format!(
         "{seed}: ok, {:.0?} of virtual time, joined {:.1?}, first {:.1?}, later {:.1?}, {} faults, {} permits, {}{}",
-        it.tally.time,
-        it.joined,
-        it.rollouts[0],
-        it.rollouts[1],
-        it.tally.faults.values().sum::<u64>(),
-        it.tally.permits,
-        in_words(&it.tally.rollouts),
-        job_in_words(&it.tally),
+        summary.tally.time,
+        summary.joined,
+        summary.rollouts[0],
+        summary.rollouts[1],
+        summary.tally.faults.values().sum::<u64>(),
+        summary.tally.permits,
+        format_counts(&summary.tally.rollouts),
+        format_job_counts(&summary.tally),
     )
 }
 
 /// Counts the runs of the job, if there is one.
-fn job_in_words(tally: &Tally) -> String {
+fn format_job_counts(tally: &SimulationTally) -> String {
     match (tally.runs_started, tally.runs_left_out) {
         (0, 0) => String::new(),
         (started, left_out) => {
@@ -356,22 +375,22 @@ fn job_in_words(tally: &Tally) -> String {
     }
 }
 
-fn in_words<'a>(counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>) -> String {
-    let words = counts.into_iter().map(|(kind, count)| format!("{count} {kind}"));
-    words.collect::<Vec<_>>().join(", ")
+fn format_counts<'a>(counts: impl IntoIterator<Item = (&'a &'static str, &'a u64)>) -> String {
+    let parts = counts.into_iter().map(|(kind, count)| format!("{count} {kind}"));
+    parts.collect::<Vec<_>>().join(", ")
 }
 
-fn print_total(total: &Tally) {
+fn print_total(total: &SimulationTally) {
     println!(
         "{} seeds; {:.1} hours of virtual time, {} records in the traces, {} permits{}",
         total.seeds,
         total.time.as_secs_f64() / 3600.0,
         total.events,
         total.permits,
-        job_in_words(total),
+        format_job_counts(total),
     );
-    println!("rollouts that the log remembers: {}", in_words(&total.rollouts));
-    println!("answers: {}", in_words(&total.answers));
+    println!("rollouts that the log remembers: {}", format_counts(&total.rollouts));
+    println!("answers: {}", format_counts(&total.answers));
     println!("faults, {} in all:", total.faults.values().sum::<u64>());
     for (kind, count) in &total.faults {
         println!("{count:>9} {kind}");
@@ -383,13 +402,13 @@ fn print_total(total: &Tally) {
         ("triggered actions", &total.triggered_actions),
     ] {
         if !counts.is_empty() {
-            println!("{about}: {}", in_words(counts));
+            println!("{about}: {}", format_counts(counts));
         }
     }
 }
 
-fn mutants(
-    options: &Options,
+fn run_mutants(
+    options: &SimulationOptions,
     hosts: Option<usize>,
     seeds: u64,
     threads: usize,
@@ -399,10 +418,10 @@ fn mutants(
         let best = options_for(mutant);
         let (hosts, two_slots) = (hosts.unwrap_or(best.hosts), options.two_slots || best.two_slots);
         let upgrades = options.upgrades || best.upgrades;
-        let options = match best.story {
+        let options = match best.scenario {
             // A scenario names its own mesh.
-            Some(_) => Options { mutant: Some(mutant), ..best },
-            None => Options {
+            Some(_) => SimulationOptions { mutant: Some(mutant), ..best },
+            None => SimulationOptions {
                 mutant: Some(mutant),
                 hosts,
                 two_slots,
@@ -414,18 +433,18 @@ fn mutants(
                 ..options.clone()
             },
         };
-        let sound = Options { mutant: None, ..options.clone() };
+        let unmutated = SimulationOptions { mutant: None, ..options.clone() };
         // A seed that also fails without the mistake has caught something else.
-        let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &sound).is_ok());
-        let mut caught: Vec<Failure> = Vec::new();
-        each_seed(1..seeds + 1, threads, catch, |_, failure| {
+        let catch = |seed| run(seed, &options).err().filter(|_| run(seed, &unmutated).is_ok());
+        let mut caught: Vec<SimulationFailure> = Vec::new();
+        for_each_seed(1..seeds + 1, threads, catch, |_, failure| {
             caught.extend(failure);
             caught.is_empty()
         });
         match caught.into_iter().min_by_key(|failure| failure.seed) {
             Some(failure) => {
                 println!("{mutant:?}: caught by seed {}: {}", failure.seed, failure.reason);
-                println!("  {}", failure.replay());
+                println!("  {}", failure.replay_command());
             }
             None => {
                 missed += 1;
@@ -440,7 +459,10 @@ fn mutants(
 }
 
 /// Measures the meshes one after the other.
-fn measure(meshes: impl Iterator<Item = Large>, format: Format) -> anyhow::Result<()> {
+fn measure_meshes(
+    meshes: impl Iterator<Item = ScaleOptions>,
+    format: Format,
+) -> anyhow::Result<()> {
     if format == Format::Text {
         println!(
             "{:>6} {:>9} {:>7} {:>6} {:>11} {:>4} {:>9} {:>9} {:>9} {:>10} {:>7} {:>5} {:>7}",
@@ -460,26 +482,26 @@ fn measure(meshes: impl Iterator<Item = Large>, format: Format) -> anyhow::Resul
         );
     }
     for mesh in meshes {
-        let (nodes, begun) = (mesh.nodes, std::time::Instant::now());
-        let it = scale(mesh, &|line| eprintln!("{nodes} nodes: {line}"))
+        let (nodes, started) = (mesh.nodes, std::time::Instant::now());
+        let measures = scale(mesh, &|line| eprintln!("{nodes} nodes: {line}"))
             .map_err(|reason| anyhow::anyhow!("{nodes} nodes: {reason}"))?;
         match format {
-            Format::Json => println!("{}", serde_json::to_string(&it)?),
+            Format::Json => println!("{}", serde_json::to_string(&measures)?),
             Format::Text => println!(
                 "{:>6} {:>9.1} {:>7.3} {:>6.2} {:>11.0} {:>4} {:>9.1} {:>9.3} {:>9.0} {:>10.0} {:>7.1} {:>5} {:>7.0}",
-                it.nodes,
-                it.distribution_s,
-                it.over_bound,
-                it.copies_between_zones,
-                it.frames_per_node,
-                it.cap,
-                it.rollout_s,
-                it.over_restarts,
-                it.leader_frames_per_s,
-                it.leader_bytes_per_s,
-                it.node_frames_per_s,
-                it.most_down,
-                begun.elapsed().as_secs_f64(),
+                measures.nodes,
+                measures.distribution_s,
+                measures.over_bound,
+                measures.copies_between_zones,
+                measures.frames_per_node,
+                measures.cap,
+                measures.rollout_s,
+                measures.over_restarts,
+                measures.leader_frames_per_s,
+                measures.leader_bytes_per_s,
+                measures.node_frames_per_s,
+                measures.most_down,
+                started.elapsed().as_secs_f64(),
             ),
         }
     }
@@ -487,9 +509,9 @@ fn measure(meshes: impl Iterator<Item = Large>, format: Format) -> anyhow::Resul
 }
 
 /// Prints a failure: its reason, the command that reproduces it, the faults that it needs, and the last events.
-fn show(failure: &Failure) {
+fn print_failure(failure: &SimulationFailure) {
     println!("{}: FAILED: {}", failure.seed, failure.reason);
-    println!("replay: {}", failure.replay());
+    println!("replay: {}", failure.replay_command());
     println!("its plan:");
     for (item, text) in &failure.plan {
         println!("{item:>5} {text}");

@@ -12,10 +12,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use baton_tests::api;
-use baton_tests::mesh::{Mesh, Plan, wait};
+use baton_tests::binaries::testd_binary;
+use baton_tests::mesh::{MeshOptions, TestMesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::prober::probe;
-use baton_tests::programs::service;
 use rustix::process::{Pid, Signal, kill_process};
 
 const NODES: u32 = 20;
@@ -25,10 +25,10 @@ const CAP: u32 = 2;
 const ROUNDS: u32 = 1 + (NODES - 1).div_ceil(CAP);
 
 /// Number of restarts that are timed alone. The median counts.
-const ALONE: usize = 3;
+const SINGLE_RESTARTS: usize = 3;
 
 /// Poll interval.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Times of one permit, as the leader reports it.
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ struct Restart {
 }
 
 /// Watches the permits of a rollout until `until` of them are closed.
-fn watch(mesh: &Mesh, leader: usize, until: usize) -> Vec<Restart> {
+fn watch_permits(mesh: &TestMesh, leader: usize, until: usize) -> Vec<Restart> {
     let socket = mesh.data_dir(leader).join("baton.sock");
     let mut seen: BTreeMap<String, Restart> = BTreeMap::new();
     let mut closed = 0;
@@ -52,7 +52,7 @@ fn watch(mesh: &Mesh, leader: usize, until: usize) -> Vec<Restart> {
             .as_array()
             .unwrap()
             .iter()
-            .map(|it| (it["id"].as_str().unwrap().to_owned(), it["begun"] == true))
+            .map(|permit| (permit["id"].as_str().unwrap().to_owned(), permit["begun"] == true))
             .collect();
         for (id, has_begun) in &open {
             let new = Restart { granted: now, begun: None, closed: now };
@@ -61,48 +61,48 @@ fn watch(mesh: &Mesh, leader: usize, until: usize) -> Vec<Restart> {
             restart.begun = restart.begun.or(has_begun.then_some(now));
         }
         closed = seen.len() - open.len();
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     seen.into_values().collect()
 }
 
-fn deploy(mesh: &Mesh, version: &str) {
+fn deploy(mesh: &TestMesh, version: &str) {
     let source = mesh.release(version, "");
-    mesh.cli(0, &["seed", &source, "--version", version]).code(0);
-    for at in 0..mesh.nodes.len() {
-        let socket = mesh.data_dir(at).join("baton.sock");
+    mesh.cli(0, &["seed", &source, "--version", version]).assert_code(0);
+    for index in 0..mesh.nodes.len() {
+        let socket = mesh.data_dir(index).join("baton.sock");
         wait("it is staged everywhere", || {
             let releases = api::get(&socket, "/v1/releases")?;
             let found = releases.as_array()?.iter().find(|it| it["version"] == version)?;
             (found["staged_here"] == true).then_some(())
         });
     }
-    mesh.cli(0, &["deploy", version, "-g", "web", "--no-wait"]).code(0);
+    mesh.cli(0, &["deploy", version, "-g", "web", "--no-wait"]).assert_code(0);
 }
 
-fn alone(mesh: &Mesh, version: &str) -> Duration {
-    mesh.cli(0, &["group", "set", "web", "--stages", "5,100", "--soak", "5s"]).code(0);
+fn time_single_restart(mesh: &TestMesh, version: &str) -> Duration {
+    mesh.cli(0, &["group", "set", "web", "--stages", "5,100", "--soak", "5s"]).assert_code(0);
     let leader = mesh.leader();
     deploy(mesh, version);
-    let restarts = watch(mesh, leader, 1);
-    mesh.cli(0, &["rollout", "promote", "-g", "web"]).code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).code(0);
+    let restarts = watch_permits(mesh, leader, 1);
+    mesh.cli(0, &["rollout", "promote", "-g", "web"]).assert_code(0);
+    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
     restarts[0].closed - restarts[0].granted
 }
 
-fn all(mesh: &Mesh, version: &str) -> Vec<Restart> {
-    mesh.cli(0, &["group", "set", "web", "--stages", "100"]).code(0);
+fn time_full_rollout(mesh: &TestMesh, version: &str) -> Vec<Restart> {
+    mesh.cli(0, &["group", "set", "web", "--stages", "100"]).assert_code(0);
     let leader = mesh.leader();
     deploy(mesh, version);
-    watch(mesh, leader, NODES as usize)
+    watch_permits(mesh, leader, NODES as usize)
 }
 
 /// Measures a stop and a start of the service without baton.
-fn bare(mesh: &Mesh) -> Duration {
+fn time_bare_restart(mesh: &TestMesh) -> Duration {
     let port = free_port();
     let release = mesh.release("bare", "");
     let start = || {
-        let mut command = Command::new(service());
+        let mut command = Command::new(testd_binary());
         command.arg(port.to_string()).current_dir(&release).stdin(Stdio::null());
         let child = command.spawn().unwrap();
         wait("it answers", || probe(port));
@@ -135,24 +135,26 @@ fn gaps(restarts: &[Restart]) -> Vec<Duration> {
 
 fn main() {
     let cap = CAP.to_string();
-    let plan = Plan { nodes: NODES as usize, max_unavailable: &cap, ..Plan::default() };
-    let mesh = Mesh::start_as(plan);
+    let plan =
+        MeshOptions { nodes: NODES as usize, max_unavailable: &cap, ..MeshOptions::default() };
+    let mesh = TestMesh::start_with(plan);
     mesh.deploy("v1");
-    let singles: Vec<_> = (0..ALONE).map(|n| alone(&mesh, &format!("alone{n}"))).collect();
-    let restarts = all(&mesh, "all");
+    let singles: Vec<_> =
+        (0..SINGLE_RESTARTS).map(|n| time_single_restart(&mesh, &format!("alone{n}"))).collect();
+    let restarts = time_full_rollout(&mesh, "all");
     let first = restarts.iter().map(|it| it.granted).min().unwrap();
     let last = restarts.iter().map(|it| it.closed).max().unwrap();
     let (rollout, single) = (last - first, median(singles.clone()));
     let best = single * ROUNDS;
-    let within = restarts.iter().map(|it| it.closed - it.granted).collect();
+    let durations = restarts.iter().map(|it| it.closed - it.granted).collect();
     let slowest = restarts.iter().max_by_key(|it| it.closed - it.granted).unwrap();
     let gaps = gaps(&restarts);
     let longest = gaps.iter().max().copied().unwrap_or_default();
     let begins = restarts.iter().filter_map(|it| Some(it.begun? - it.granted)).collect();
     println!("{NODES} nodes, {CAP} at a time, min_healthy {}", plan.min_healthy);
-    println!("bare stop and start of the service   {:?}", bare(&mesh));
-    println!("a restart alone, median of {ALONE}         {single:?} ({singles:?})");
-    println!("a restart in the rollout, median     {:?}", median(within));
+    println!("bare stop and start of the service   {:?}", time_bare_restart(&mesh));
+    println!("a restart alone, median of {SINGLE_RESTARTS}         {single:?} ({singles:?})");
+    println!("a restart in the rollout, median     {:?}", median(durations));
     println!(
         "  the slowest                        {:?}, begun after {:?}",
         slowest.closed - slowest.granted,

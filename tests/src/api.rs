@@ -8,15 +8,15 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// Time limit for an answer.
-const WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests a path of the API on `socket`; `None` if there is no good answer.
 pub fn get(socket: &Path, path: &str) -> Option<Value> {
     let mut stream = UnixStream::connect(socket).ok()?;
-    stream.set_read_timeout(Some(WITHIN)).ok()?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nhost: baton\r\n\r\n").as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     head.contains(" 200 ").then(|| serde_json::from_str(body).ok())?
 }

@@ -6,12 +6,12 @@ use std::process::{Child, Command, Stdio};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::lab::Server;
-use crate::programs::installed;
+use crate::binaries::find_installed;
+use crate::lab::LabServer;
 
 /// Action of a user. Elements are named by CSS selectors.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub enum Action {
+pub enum BrowserAction {
     /// Opens a path.
     Open(&'static str),
     /// Types a text into a field.
@@ -33,12 +33,12 @@ impl Browser {
     /// Visits `domain` at `balancer`, from `machine`. Returns after the actions of `first` and one `round`; `None` skips the test.
     #[track_caller]
     pub fn start(
-        machine: &Server,
-        (domain, balancer): (&str, &Server),
-        first: &[Action],
-        round: &[Action],
+        machine: &LabServer,
+        (domain, balancer): (&str, &LabServer),
+        first: &[BrowserAction],
+        round: &[BrowserAction],
     ) -> Option<Self> {
-        let (chromium, _) = installed("chromium").zip(installed("npm"))?;
+        let (chromium, _) = find_installed("chromium").zip(find_installed("npm"))?;
         crate::priority::raise();
         let plan =
             json!({"domain": domain, "address": balancer.address, "first": first, "round": round});

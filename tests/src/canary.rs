@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::trial::Trial;
+use crate::load_test::LoadTest;
 use crate::users::{self, User};
 
 /// Number of users with cookies.
@@ -13,8 +13,8 @@ const TOLERANCE: f64 = 0.5;
 
 /// Observations of the first stage of a canary.
 #[derive(Debug)]
-pub struct Shares {
-    wanted: f64,
+pub struct CanaryShares {
+    configured: f64,
     /// Percentage of the requests without a cookie that the canary has served.
     of_new_users: f64,
     /// Percentage of the users that the canary has served, of those who were away while it started.
@@ -24,60 +24,67 @@ pub struct Shares {
     fallen_back: usize,
 }
 
-impl Trial {
+impl LoadTest {
     /// Deploys a version up to the first stage, in which the rollout then waits for approval. Measures the share of the
     /// canary by this many requests, and follows users with cookies all the time.
-    pub fn first_stage(&self, version: &str, share: u8, requests: usize) -> Shares {
-        let (mesh, front) = (&self.mesh, self.balancer.haproxy.front);
-        mesh.cli(0, &["group", "set", "web", "--gates", "approval"]).code(0);
-        let (mut active, mut returning) = (users::new(USERS), users::new(USERS));
-        users::share_of(version, &mut returning, front);
+    pub fn measure_first_stage(&self, version: &str, share: u8, requests: usize) -> CanaryShares {
+        let (mesh, frontend) = (&self.mesh, self.balancer.haproxy.frontend_port);
+        mesh.cli(0, &["group", "set", "web", "--gates", "approval"]).assert_code(0);
+        let (mut active, mut returning) = (users::new_users(USERS), users::new_users(USERS));
+        users::share_of(version, &mut returning, frontend);
         let source = mesh.release(version, "");
-        users::visit_during(&mut active, front, || {
-            let said = mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version]).code(4);
+        users::visit_during(&mut active, frontend, || {
+            let output =
+                mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version]).assert_code(4);
             assert!(
-                said.stdout.contains(&format!("stage 1: {share} % of the users on")),
-                "{said:?}"
+                output.stdout.contains(&format!("stage 1: {share} % of the users on")),
+                "{output:?}"
             );
         });
-        let mut new = users::new(requests);
-        let of_new_users = users::share_of(version, &mut new, front);
-        let of_returning_users = users::share_of(version, &mut returning, front);
+        let mut new = users::new_users(requests);
+        let of_new_users = users::share_of(version, &mut new, frontend);
+        let of_returning_users = users::share_of(version, &mut returning, frontend);
         new.truncate(USERS);
         let mut all = [active, returning, new].concat();
-        users::share_of(version, &mut all, front);
+        users::share_of(version, &mut all, frontend);
         all.retain(|user| user.versions.iter().any(|seen| seen == version));
         let has_fallen_back =
             |user: &&User| user.versions.iter().rev().skip(1).any(|seen| seen == version);
         let (on_canary, fallen_back) = (all.len(), all.iter().filter(has_fallen_back).count());
-        Shares { wanted: share.into(), of_new_users, of_returning_users, on_canary, fallen_back }
+        CanaryShares {
+            configured: share.into(),
+            of_new_users,
+            of_returning_users,
+            on_canary,
+            fallen_back,
+        }
     }
 
     /// Lets the waiting rollout go on to its end. Later ones need no approval.
     pub fn promote(&self) {
-        self.mesh.cli(0, &["group", "set", "web", "--gates", "none"]).code(0);
-        self.mesh.cli(0, &["rollout", "promote", "-g", "web"]).code(0);
-        self.mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).code(0);
+        self.mesh.cli(0, &["group", "set", "web", "--gates", "none"]).assert_code(0);
+        self.mesh.cli(0, &["rollout", "promote", "-g", "web"]).assert_code(0);
+        self.mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
     }
 }
 
-impl Shares {
+impl CanaryShares {
     /// Returns whether the canary got its share and no more, and kept its users.
-    pub fn held(&self) -> bool {
-        (self.of_new_users - self.wanted).abs() <= TOLERANCE
-            && self.of_returning_users <= self.wanted + TOLERANCE
+    pub fn passed(&self) -> bool {
+        (self.of_new_users - self.configured).abs() <= TOLERANCE
+            && self.of_returning_users <= self.configured + TOLERANCE
             && self.on_canary > 0
             && self.fallen_back == 0
     }
 }
 
-impl fmt::Display for Shares {
+impl fmt::Display for CanaryShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{} % wanted: the canary got {:.2} % of the new users and {:.2} % of the returning ones; {} of its {} users \
              with cookies saw the old version again",
-            self.wanted,
+            self.configured,
             self.of_new_users,
             self.of_returning_users,
             self.fallen_back,

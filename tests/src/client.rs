@@ -8,28 +8,28 @@ use baton_users::load::{ExpectedResponse, LoadGenerator, LoadRequest};
 /// Maximum size of a request's body.
 const BODY_BYTES_MAX: u64 = 16 * 1024;
 
-/// Client that sends requests at a steady rate until [`Client::finish`].
-pub struct Client(LoadGenerator);
+/// Client that sends requests at a steady rate until [`LoadClient::finish`].
+pub struct LoadClient(LoadGenerator);
 
-impl Client {
+impl LoadClient {
     /// Starts to send `per_second` requests per second to a port of this host.
-    pub fn start(front: u16, per_second: u32) -> Self {
-        Self::send(([127, 0, 0, 1], front).into(), per_second, to_testd)
+    pub fn start(frontend: u16, per_second: u32) -> Self {
+        Self::send(([127, 0, 0, 1], frontend).into(), per_second, testd_request)
     }
 
     /// Starts to request the page `/` of any web service. Half of the requests have a new connection, and every
     /// fifth is a POST. Each status from 400 on is a failure.
-    pub fn browse(front: SocketAddr, per_second: u32) -> Self {
-        Self::browse_at(front, "/", per_second)
+    pub fn browse(frontend: SocketAddr, per_second: u32) -> Self {
+        Self::browse_at(frontend, "/", per_second)
     }
 
-    /// Like [`Client::browse`], for another page. A page that refuses a POST now may go on doing so, with the same status.
-    pub fn browse_at(front: SocketAddr, path: &'static str, per_second: u32) -> Self {
+    /// Like [`LoadClient::browse`], for another page. A page that refuses a POST now may go on doing so, with the same status.
+    pub fn browse_at(frontend: SocketAddr, path: &'static str, per_second: u32) -> Self {
         let request =
-            move |to, number| LoadRequest { path: path.to_owned(), ..of_a_browser(to, number) };
-        let refusal =
-            request(front, 0).fetch_status().ok().filter(|status| (400..500).contains(status));
-        Self::send(front, per_second, move |to, number| match (request(to, number), refusal) {
+            move |to, number| LoadRequest { path: path.to_owned(), ..browser_request(to, number) };
+        let rejection =
+            request(frontend, 0).fetch_status().ok().filter(|status| (400..500).contains(status));
+        Self::send(frontend, per_second, move |to, number| match (request(to, number), rejection) {
             (post @ LoadRequest { body: Some(_), .. }, Some(status)) => {
                 LoadRequest { expected: ExpectedResponse::PageOr(status), ..post }
             }
@@ -38,12 +38,12 @@ impl Client {
     }
 
     fn send(
-        front: SocketAddr,
+        frontend: SocketAddr,
         per_second: u32,
         request: impl Fn(SocketAddr, u64) -> LoadRequest + Send + Sync + 'static,
     ) -> Self {
-        Self(crate::priority::first(|| {
-            LoadGenerator::start(per_second, move |number| Ok(request(front, number)))
+        Self(crate::priority::with_high_priority(|| {
+            LoadGenerator::start(per_second, move |number| Ok(request(frontend, number)))
         }))
     }
 
@@ -52,7 +52,7 @@ impl Client {
         self.0.requests()
     }
 
-    /// Like [`Client::finish`], once this many requests have ended. A fast machine may have done the work of the test before.
+    /// Like [`LoadClient::finish`], once this many requests have ended. A fast machine may have done the work of the test before.
     pub fn finish_after(self, requests: u64) -> LoadStats {
         crate::mesh::wait("enough requests", || (self.requests() >= requests).then_some(()));
         self.finish()
@@ -65,7 +65,7 @@ impl Client {
 }
 
 /// Returns a request to `testd`. Of every ten, four are POSTs, one is slow, and three have a new connection.
-fn to_testd(to: SocketAddr, number: u64) -> LoadRequest {
+fn testd_request(to: SocketAddr, number: u64) -> LoadRequest {
     // Each body is another one.
     let words = (0..).flat_map(|n: u64| (n ^ (number << 20)).to_le_bytes());
     let body = || words.take(usize::try_from(number * 7_919 % BODY_BYTES_MAX).unwrap()).collect();
@@ -81,7 +81,7 @@ fn to_testd(to: SocketAddr, number: u64) -> LoadRequest {
     LoadRequest { keep_alive: !matches!(number % 10, 0 | 2 | 3), ..request }
 }
 
-fn of_a_browser(to: SocketAddr, number: u64) -> LoadRequest {
+fn browser_request(to: SocketAddr, number: u64) -> LoadRequest {
     let body = number.is_multiple_of(5).then(|| b"item=1".to_vec());
     LoadRequest {
         body,
@@ -106,12 +106,12 @@ mod tests {
     }
 
     #[test]
-    fn of_ten_requests_four_have_bodies_and_three_close() {
-        assert_eq!(bodies_and_kept(to_testd), [4, 7]);
+    fn four_of_ten_requests_have_bodies_and_three_close() {
+        assert_eq!(bodies_and_kept(testd_request), [4, 7]);
     }
 
     #[test]
     fn a_browser_posts_every_fifth_time_and_keeps_half_of_its_connections() {
-        assert_eq!(bodies_and_kept(of_a_browser), [2, 5]);
+        assert_eq!(bodies_and_kept(browser_request), [2, 5]);
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::mesh::{Mesh, Plan, wait};
+use crate::mesh::{MeshOptions, TestMesh, wait};
 
 /// Address of the attacker. The members all use 127.0.0.1.
 const ATTACKER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 66)), 0);
@@ -27,7 +27,7 @@ const RESIDENT_KIB_MAX: u64 = 100 * 1024;
 
 /// Attacker that runs until this value is dropped.
 struct Attacker {
-    ended: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     opened: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
@@ -41,13 +41,13 @@ impl Attacker {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(attack(target, &until, &count));
         });
-        Self { ended, opened, thread: Some(thread) }
+        Self { stop: ended, opened, thread: Some(thread) }
     }
 }
 
 impl Drop for Attacker {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -83,29 +83,29 @@ async fn connect(target: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(target).await
 }
 
-/// Floods each node of a mesh for `lasting`, restarts a member meanwhile, and asserts that no member suffers.
+/// Floods each node of a mesh for `duration`, restarts a member meanwhile, and asserts that no member suffers.
 /// Returns one line with the measurements.
-pub fn withstand(lasting: Duration) -> String {
-    let mut mesh = Mesh::start_as(Plan { nodes: 3, ..Plan::default() });
+pub fn assert_withstands_flood(duration: Duration) -> String {
+    let mut mesh = TestMesh::start_with(MeshOptions { nodes: 3, ..MeshOptions::default() });
     mesh.settle();
     let attackers: Vec<_> = addresses(&mesh).into_iter().map(Attacker::start).collect();
     let begun = Instant::now();
-    watch(&mesh, lasting / 2);
+    assert_stay_connected(&mesh, duration / 2);
 
-    mesh.kill(2);
+    mesh.kill_daemon(2);
     wait("the others notice", || (!all_connected(&mesh, 0)).then_some(()));
     let restarted = Instant::now();
-    mesh.up(2);
+    mesh.start_daemon(2);
     wait("the restarted member is back", || {
-        (0..3).all(|at| all_connected(&mesh, at)).then_some(())
+        (0..3).all(|index| all_connected(&mesh, index)).then_some(())
     });
     let back = restarted.elapsed();
 
-    watch(&mesh, lasting.saturating_sub(begun.elapsed()));
+    assert_stay_connected(&mesh, duration.saturating_sub(begun.elapsed()));
     let seconds = begun.elapsed().as_secs_f64();
     let opened: u64 = attackers.iter().map(|it| it.opened.load(Ordering::Relaxed)).sum();
     drop(attackers);
-    let peak = (0..3).map(|at| peak_resident_kib(&mesh, at)).max().unwrap();
+    let peak = (0..3).map(|index| peak_resident_kib(&mesh, index)).max().unwrap();
     assert!(peak < RESIDENT_KIB_MAX, "{peak} KiB resident");
     format!(
         "{:.0} connections a second to each of 3 nodes for {seconds:.0} s: reconnected after {:.1} s, at \
@@ -116,32 +116,32 @@ pub fn withstand(lasting: Duration) -> String {
     )
 }
 
-/// Asserts that all members stay connected during `lasting`.
-fn watch(mesh: &Mesh, lasting: Duration) {
-    let until = Instant::now() + lasting;
+/// Asserts that all members stay connected during `duration`.
+fn assert_stay_connected(mesh: &TestMesh, duration: Duration) {
+    let until = Instant::now() + duration;
     while Instant::now() < until {
-        assert!((0..3).all(|at| all_connected(mesh, at)), "a member was disconnected");
+        assert!((0..3).all(|index| all_connected(mesh, index)), "a member was disconnected");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
 
 /// Returns the addresses on which the members listen for each other.
-fn addresses(mesh: &Mesh) -> Vec<SocketAddr> {
+fn addresses(mesh: &TestMesh) -> Vec<SocketAddr> {
     let nodes = mesh.json(0, "nodes").unwrap();
     let address = |node: &Value| node["addresses"][0].as_str().unwrap().parse().unwrap();
     nodes.as_array().unwrap().iter().map(address).collect()
 }
 
 /// Returns whether a node reports a connection to every member.
-fn all_connected(mesh: &Mesh, at: usize) -> bool {
-    let nodes = mesh.json(at, "nodes").unwrap_or_default();
+fn all_connected(mesh: &TestMesh, index: usize) -> bool {
+    let nodes = mesh.json(index, "nodes").unwrap_or_default();
     let nodes = nodes.as_array().map_or(&[][..], Vec::as_slice);
     nodes.len() == 3 && nodes.iter().all(|node| node["connected"] == true)
 }
 
 /// Returns the peak of the resident memory of a node's daemon (proc_pid_status(5)).
-fn peak_resident_kib(mesh: &Mesh, at: usize) -> u64 {
-    let pid = mesh.daemon(at).as_raw_nonzero();
+fn peak_resident_kib(mesh: &TestMesh, index: usize) -> u64 {
+    let pid = mesh.daemon_pid(index).as_raw_nonzero();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     peak.trim().trim_end_matches(" kB").parse().unwrap()

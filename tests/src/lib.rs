@@ -1,65 +1,65 @@
 //! System tests: real `baton` processes on loopback, each with a real service, observed from outside.
 //!
 //! * [`mesh`]: starts nodes, and ends all their processes
-//! * [`programs`]: builds the programs of the tests, and runs commands
+//! * [`binaries`]: builds the programs of the tests, and runs commands
 //! * [`api`]: fast requests to a node's API
 //! * [`processes`]: finds and kills the processes of a node
 //! * [`ports`]: ports that stay free until they are used
 //! * [`prober`]: knows only ports, and records which were down and when
-//! * [`second_opinion`]: counts the same with a separate program, from the prober's log
+//! * [`cross_check`]: counts the same with a separate program, from the prober's log
 //! * [`haproxy`], [`client`]: a real load balancer, and an open-loop client
-//! * [`github`]: a stand-in for GitHub Enterprise; [`receiver`]: one for a chat
-//! * [`watched`]: a real load balancer, and a witness that reads it
-//! * [`trial`]: a mesh behind the balancer, under load, with the results of all of these
+//! * [`github`]: a stand-in for GitHub Enterprise; [`webhook_receiver`]: one for a chat
+//! * [`monitored_haproxy`]: a real load balancer, and a witness that reads it
+//! * [`load_test`]: a mesh behind the balancer, under load, with the results of all of these
 //! * [`users`], [`canary`]: clients with cookies, and the share of them that a canary gets
 //! * [`blue_green`]: a switch and back; [`guide`]: instructions that tests follow word for word
-//! * [`soak`], [`mischief`]: rollout after rollout, with a fault in each
+//! * [`soak`], [`faults`]: rollout after rollout, with a fault in each
 //! * [`flood`]: an attacker who opens connections without end
-//! * [`namespace`]: a network namespace that can be muted; [`shaped`]: hosts with links of limited speed
+//! * [`namespace`]: a network namespace that can be muted; [`shaped_network`]: hosts with links of limited speed
 //! * [`lab`]: Debian servers with systemd and their own addresses
 //! * [`browser`]: Chromium as a user of an application
 //! * [`package`]: the Debian package of the program under test
 //! * [`released`]: data and package of released commits
 //! * [`skip`]: reports tests that cannot run here
-//! * [`upkeep`]: resources that processes use
+//! * [`resource_usage`]: resources that processes use
 
 // All code here serves tests, so errors must fail loudly.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 pub mod api;
+pub mod binaries;
 pub mod blue_green;
 pub mod browser;
 pub mod canary;
 pub mod client;
+pub mod cross_check;
+pub mod faults;
 pub mod flood;
 pub mod github;
 pub mod guide;
 pub mod haproxy;
 pub mod lab;
+pub mod load_test;
 pub mod mesh;
-pub mod mischief;
+pub mod monitored_haproxy;
 pub mod namespace;
 pub mod package;
 pub mod ports;
 mod priority;
 pub mod prober;
 pub mod processes;
-pub mod programs;
 pub mod prometheus;
-pub mod receiver;
 pub mod released;
-pub mod second_opinion;
-pub mod shaped;
+pub mod resource_usage;
+pub mod shaped_network;
 pub mod skip;
 pub mod soak;
-pub mod tls_front;
-pub mod trial;
-pub mod upkeep;
+pub mod tls_proxy;
 pub mod users;
-pub mod watched;
+pub mod webhook_receiver;
 
 /// Returns pseudo-random bytes in which no two chunks are equal, the same in every run.
-pub fn noise(len: usize) -> Vec<u8> {
+pub fn pseudo_random_bytes(len: usize) -> Vec<u8> {
     let mut state = 1_u64;
     let next = || {
         state ^= state << 13;

@@ -26,11 +26,11 @@ impl Namespace {
         let (high, low) = (number >> 6, number % (1 << 6) * 4);
         let address = |last| format!("10.217.{high}.{}", low + last);
         let name = format!("bt{number}");
-        let this = Self { name, outside: address(1), inside: address(2) };
-        match this.set_up() {
-            Ok(()) => Some(this),
-            Err(why) => {
-                skip(&format!("no network namespace can be made: {why}"));
+        let namespace = Self { name, outside: address(1), inside: address(2) };
+        match namespace.set_up() {
+            Ok(()) => Some(namespace),
+            Err(reason) => {
+                skip(&format!("no network namespace can be made: {reason}"));
                 None
             }
         }
@@ -81,7 +81,8 @@ impl Drop for Namespace {
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let failed = |why: &dyn std::fmt::Display| format!("{program} {}: {why}", arguments.join(" "));
+    let failed =
+        |reason: &dyn std::fmt::Display| format!("{program} {}: {reason}", arguments.join(" "));
     let output = Command::new(program).args(arguments).output().map_err(|error| failed(&error))?;
     if output.status.success() {
         return Ok(());

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::programs::{baton, run};
+use crate::binaries::{baton, run};
 
 /// Returns the package's file. `BATON_PROGRAMS` names a directory that holds it as `baton.deb`; without that variable, the program packs
 /// itself.
@@ -21,10 +21,11 @@ fn package(name: &str, compression: &str) -> PathBuf {
         return Path::new(&programs).join(name);
     }
     // Tests that run at the same time must not see half a file.
-    let (own, package) =
+    let (temp_dir, package) =
         (tempfile::tempdir_in(baton().parent().unwrap()).unwrap(), baton().with_file_name(name));
     let options = ["--format", "deb", "--compression", compression];
-    let packed = run(Command::new(baton()).arg("package").arg(own.path()).args(options)).code(0);
+    let packed =
+        run(Command::new(baton()).arg("package").arg(temp_dir.path()).args(options)).assert_code(0);
     std::fs::rename(packed.stdout.trim(), &package).unwrap();
     package
 }

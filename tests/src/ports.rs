@@ -8,19 +8,19 @@ use std::sync::Mutex;
 /// Range below the ports that the kernel gives to outgoing connections (32768 and up by default). No connection can
 /// take a port before it is used here, however long that takes. It is also below the ports of `baton demo`, which
 /// knows nothing of the claims here.
-const FIRST: u16 = 10_000;
-const COUNT: u16 = 10_000;
+const FIRST_PORT: u16 = 10_000;
+const PORT_COUNT: u16 = 10_000;
 
 /// Returns a port of this host on which nobody listens. No other call returns it while this process lives, not even
 /// in another process.
 pub fn free_port() -> u16 {
-    static GIVEN: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
-    let mut given = GIVEN.lock().unwrap();
-    let start = usize::try_from(std::process::id()).unwrap() * 97 + given.len();
-    for offset in 0..usize::from(COUNT) {
-        let port = FIRST + u16::try_from((start + offset) % usize::from(COUNT)).unwrap();
+    static CLAIMS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
+    let mut claims = CLAIMS.lock().unwrap();
+    let start = usize::try_from(std::process::id()).unwrap() * 97 + claims.len();
+    for offset in 0..usize::from(PORT_COUNT) {
+        let port = FIRST_PORT + u16::try_from((start + offset) % usize::from(PORT_COUNT)).unwrap();
         let Some(claim) = claim(port) else { continue };
-        given.push(claim);
+        claims.push(claim);
         if TcpListener::bind(("0.0.0.0", port)).is_ok() {
             return port;
         }

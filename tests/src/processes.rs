@@ -5,16 +5,16 @@ use std::process::{Command, Stdio};
 
 /// A process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct NodeProcess {
     /// Process id.
     pub pid: u32,
     /// Role of the process.
-    pub part: Part,
+    pub role: ProcessRole,
 }
 
 /// Role of a process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ProcessRole {
     /// Daemon of the node.
     Daemon,
     /// Process that runs the service.
@@ -23,19 +23,19 @@ pub enum Part {
     Service,
 }
 
-impl Process {
+impl NodeProcess {
     /// Identifies a process by its command line; `None` if it has ended.
-    pub fn of(pid: u32) -> Option<Self> {
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let mut words = words.split(|byte| *byte == 0).take(2);
-        let (program, first) = (words.next().filter(|it| !it.is_empty())?, words.next());
+    pub fn from_pid(pid: u32) -> Option<Self> {
+        let args = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let mut args = args.split(|byte| *byte == 0).take(2);
+        let (program, first) = (args.next().filter(|it| !it.is_empty())?, args.next());
         let part = match first {
-            Some(b"shim") => Part::Shim,
-            Some(b"node") => Part::Daemon,
-            _ if program.ends_with(b"/testd") => Part::Service,
+            Some(b"shim") => ProcessRole::Shim,
+            Some(b"node") => ProcessRole::Daemon,
+            _ if program.ends_with(b"/testd") => ProcessRole::Service,
             _ => return None,
         };
-        Some(Self { pid, part })
+        Some(Self { pid, role: part })
     }
 
     /// Kills the process.
@@ -45,19 +45,19 @@ impl Process {
 }
 
 /// Returns the processes whose command line or environment names a path in `dir`.
-pub fn processes_of(dir: &Path) -> Vec<u32> {
+pub fn find_processes(dir: &Path) -> Vec<u32> {
     // The slash at the end keeps n1 from matching n10.
     let mark = dir.join("").into_os_string().into_encoded_bytes();
-    let own = std::process::id();
+    let own_pid = std::process::id();
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let pid = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok());
-        let Some(pid) = pid.filter(|pid| *pid != own) else { continue };
-        let names = |file: &str| {
+        let Some(pid) = pid.filter(|pid| *pid != own_pid) else { continue };
+        let mentions_dir = |file: &str| {
             let bytes = std::fs::read(entry.path().join(file)).unwrap_or_default();
             bytes.windows(mark.len()).any(|window| window == mark)
         };
-        if names("cmdline") || names("environ") {
+        if mentions_dir("cmdline") || mentions_dir("environ") {
             found.push(pid);
         }
     }
@@ -65,9 +65,9 @@ pub fn processes_of(dir: &Path) -> Vec<u32> {
 }
 
 /// Returns a word of a process's command line.
-pub fn word(pid: u32, at: usize) -> String {
-    let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let word = words.split(|byte| *byte == 0).nth(at).unwrap_or_default();
+pub fn argument(pid: u32, at: usize) -> String {
+    let args = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let word = args.split(|byte| *byte == 0).nth(at).unwrap_or_default();
     String::from_utf8_lossy(word).into_owned()
 }
 

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::binaries::find_installed;
+use crate::binaries::run;
 use crate::haproxy::Haproxy;
 use crate::mesh::wait;
 use crate::ports::free_port;
-use crate::programs::installed;
-use crate::programs::run;
 
 /// Prometheus process that ends when this value is dropped.
 pub struct Prometheus {
@@ -17,11 +17,11 @@ pub struct Prometheus {
 
 /// Returns the path of Prometheus. Skips the calling test if it is not installed.
 pub fn find() -> Option<PathBuf> {
-    installed("prometheus")
+    find_installed("prometheus")
 }
 
 /// Makes HAProxy offer its metrics, and returns the port.
-pub fn expose(haproxy: &mut Haproxy, program: &Path) -> u16 {
+pub fn expose_metrics(haproxy: &mut Haproxy, program: &Path) -> u16 {
     let port = free_port();
     let text = std::fs::read_to_string(&haproxy.config).unwrap();
     let metrics = format!(
@@ -65,14 +65,14 @@ impl Prometheus {
             .stderr(log)
             .spawn()
             .unwrap();
-        let this = Self { port, process };
+        let prometheus = Self { port, process };
         // Prometheus listens before it has opened its database.
         let ready =
-            ["--silent", "--fail", "--noproxy", "*", &format!("{}/-/ready", this.address())];
+            ["--silent", "--fail", "--noproxy", "*", &format!("{}/-/ready", prometheus.address())];
         wait("Prometheus is ready", || {
             (run(Command::new("curl").args(ready)).code == 0).then_some(())
         });
-        this
+        prometheus
     }
 
     /// Returns the series that a query finds now.
@@ -80,9 +80,11 @@ impl Prometheus {
     pub fn query(&self, query: &str) -> Vec<serde_json::Value> {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--noproxy", "*", "--data-urlencode", &format!("query={query}")]);
-        let answer = run(curl.arg(format!("{}/api/v1/query", self.address()))).code(0).stdout;
-        let result = &serde_json::from_str::<serde_json::Value>(&answer).unwrap()["data"]["result"];
-        result.as_array().unwrap_or_else(|| panic!("{answer}")).clone()
+        let response =
+            run(curl.arg(format!("{}/api/v1/query", self.address()))).assert_code(0).stdout;
+        let result =
+            &serde_json::from_str::<serde_json::Value>(&response).unwrap()["data"]["result"];
+        result.as_array().unwrap_or_else(|| panic!("{response}")).clone()
     }
 
     /// Returns the address of the API.

@@ -5,38 +5,38 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::programs::run;
+use crate::binaries::run;
 
 /// Commit that wrote the first format.
-pub const FIRST: &str = "7cfe56c";
+pub const FORMAT_1_COMMIT: &str = "7cfe56c";
 
 /// Commit that wrote the second format, which is the lowest level.
-pub const SECOND: &str = "53017bc";
+pub const FORMAT_2_COMMIT: &str = "53017bc";
 
 /// Commit that wrote the third format.
-pub const THIRD: &str = "f9360787";
+pub const FORMAT_3_COMMIT: &str = "f9360787";
 
 /// Commit that wrote the fourth format.
-pub const FOURTH: &str = "fd7c800b";
+pub const FORMAT_4_COMMIT: &str = "fd7c800b";
 
 /// Commit that wrote the fifth format.
-pub const FIFTH: &str = "f1766d83";
+pub const FORMAT_5_COMMIT: &str = "f1766d83";
 
 /// Commit that wrote the sixth format. The tests of upgrades begin with its package.
-pub const SIXTH: &str = "b8169c4b";
+pub const FORMAT_6_COMMIT: &str = "b8169c4b";
 
 /// Directory with the frozen files of each commit.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 
 /// Copy of the data that a released commit has written: the files of `web1`, `web2` and `lb1`, and what its commands showed.
-pub struct Frozen(tempfile::TempDir);
+pub struct ReleasedData(tempfile::TempDir);
 
-impl Frozen {
+impl ReleasedData {
     /// Unpacks the data of a commit.
-    pub fn of(commit: &str) -> Self {
+    pub fn unpack(commit: &str) -> Self {
         let copy = tempfile::tempdir().unwrap();
         run(Command::new("tar").arg("-xzf").arg(Self::archive(commit)).arg("-C").arg(copy.path()))
-            .code(0);
+            .assert_code(0);
         Self(copy)
     }
 
@@ -56,7 +56,7 @@ impl Frozen {
     }
 
     /// Returns what a command of the released program has shown, by its first word.
-    pub fn shown(&self, command: &str) -> Value {
+    pub fn command_output(&self, command: &str) -> Value {
         serde_json::from_slice(&std::fs::read(self.path(&format!("{command}.json"))).unwrap())
             .unwrap()
     }
@@ -64,32 +64,36 @@ impl Frozen {
 
 /// Returns the Debian package of the last release.
 pub fn package() -> PathBuf {
-    package_of(SIXTH)
+    package_of(FORMAT_6_COMMIT)
 }
 
 /// Returns the Debian package of a commit. The first call builds it from the repository's history, which takes minutes.
 pub fn package_of(commit: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    run(Command::new(".ci/released").arg(commit).current_dir(root)).code(0).stdout.trim().into()
+    run(Command::new(".ci/released").arg(commit).current_dir(root))
+        .assert_code(0)
+        .stdout
+        .trim()
+        .into()
 }
 
-/// Asserts that `now` has every value of `then`, except for these fields. It may have further fields.
+/// Asserts that `new` has every value of `old`, except for these fields. It may have further fields.
 #[track_caller]
-pub fn assert_kept(then: &Value, now: &Value, except: &[&str]) {
-    match (then, now) {
-        (Value::Object(then), Value::Object(now)) => {
-            for (name, value) in then.iter().filter(|(name, _)| !except.contains(&name.as_str())) {
-                assert_kept(
+pub fn assert_superset(old: &Value, new: &Value, except: &[&str]) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            for (name, value) in old.iter().filter(|(name, _)| !except.contains(&name.as_str())) {
+                assert_superset(
                     value,
-                    now.get(name).unwrap_or_else(|| panic!("{name} is gone: {now:?}")),
+                    new.get(name).unwrap_or_else(|| panic!("{name} is gone: {new:?}")),
                     except,
                 );
             }
         }
-        (Value::Array(then), Value::Array(now)) => {
-            assert_eq!(then.len(), now.len(), "{then:?}\n{now:?}");
-            then.iter().zip(now).for_each(|(then, now)| assert_kept(then, now, except));
+        (Value::Array(old), Value::Array(new)) => {
+            assert_eq!(old.len(), new.len(), "{old:?}\n{new:?}");
+            old.iter().zip(new).for_each(|(old, new)| assert_superset(old, new, except));
         }
-        _ => assert_eq!(then, now),
+        _ => assert_eq!(old, new),
     }
 }

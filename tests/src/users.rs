@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// Time limit for the answer to a request.
-const WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two visits during an action, and the time after which the visits end in any case.
-const VISIT_EVERY: Duration = Duration::from_millis(3);
-const VISITS_FOR: Duration = Duration::from_secs(600);
+const VISIT_INTERVAL: Duration = Duration::from_millis(3);
+const VISITS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// User of the service.
 #[derive(Clone, Debug, Default)]
@@ -21,10 +21,10 @@ pub struct User {
 
 impl User {
     /// Sends one request to a port of this host, and returns the version that answers. Panics if the request fails.
-    pub fn visit(&mut self, front: u16) -> String {
-        let answer = self.request(front).expect("a user gets an answer");
-        assert!(answer.starts_with("HTTP/1.1 200"), "a user gets {answer:?}");
-        let (head, version) = answer.split_once("\r\n\r\n").unwrap();
+    pub fn visit(&mut self, frontend: u16) -> String {
+        let response = self.request(frontend).expect("a user gets an answer");
+        assert!(response.starts_with("HTTP/1.1 200"), "a user gets {response:?}");
+        let (head, version) = response.split_once("\r\n\r\n").unwrap();
         if let Some(cookie) = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")) {
             cookie.split(';').next().unwrap().clone_into(&mut self.cookie);
         }
@@ -33,42 +33,43 @@ impl User {
         version.to_owned()
     }
 
-    fn request(&self, front: u16) -> io::Result<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", front))?;
-        stream.set_read_timeout(Some(WITHIN))?;
+    fn request(&self, frontend: u16) -> io::Result<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", frontend))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let cookie = &self.cookie;
         let request = format!(
             "GET /ready HTTP/1.1\r\nhost: shop\r\nconnection: close\r\ncookie: {cookie}\r\n\r\n"
         );
         stream.write_all(request.as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     }
 }
 
 /// Returns users who have never visited the service.
-pub fn new(count: usize) -> Vec<User> {
+pub fn new_users(count: usize) -> Vec<User> {
     vec![User::default(); count]
 }
 
 /// Lets each user visit once, and returns the percentage that `version` has served.
-pub fn share_of(version: &str, users: &mut [User], front: u16) -> f64 {
-    let served = users.iter_mut().map(|user| user.visit(front)).filter(|it| it == version).count();
+pub fn share_of(version: &str, users: &mut [User], frontend: u16) -> f64 {
+    let served =
+        users.iter_mut().map(|user| user.visit(frontend)).filter(|it| it == version).count();
     100.0 * served as f64 / users.len() as f64
 }
 
 /// Lets the users visit in turn while an action lasts.
-pub fn visit_during(users: &mut [User], front: u16, action: impl FnOnce() + Send) {
+pub fn visit_during(users: &mut [User], frontend: u16, action: impl FnOnce() + Send) {
     crate::priority::raise();
     std::thread::scope(|scope| {
         let (action, begun) = (scope.spawn(action), Instant::now());
         for at in (0..users.len()).cycle() {
-            if action.is_finished() || begun.elapsed() > VISITS_FOR {
+            if action.is_finished() || begun.elapsed() > VISITS_TIMEOUT {
                 break;
             }
-            users[at].visit(front);
-            std::thread::sleep(VISIT_EVERY);
+            users[at].visit(frontend);
+            std::thread::sleep(VISIT_INTERVAL);
         }
     });
 }

@@ -21,7 +21,7 @@ use crate::run::mesh::{group, site};
 
 /// News for a daemon, which is ignored after the run of the daemon that `daemon_run` names.
 #[derive(Clone, Debug)]
-pub(crate) enum News {
+pub(crate) enum DaemonEvent {
     /// The daemon has found no other one with its key.
     NoTwin { daemon_run: u64 },
     /// The server has done with the group that it has left.
@@ -37,19 +37,19 @@ pub(crate) enum News {
     /// The oldest pending batch is synced.
     Synced { daemon_run: u64 },
     /// A batch is reported as synced although it is not: a deliberate mistake.
-    Confirmed { daemon_run: u64, token: WriteToken },
+    FalselySynced { daemon_run: u64, token: WriteToken },
     /// The store reports an event.
     Store { daemon_run: u64, event: Box<StoreEvent> },
     /// A chunk was sent completely.
     Uploaded { to: Host, transfer: Transfer },
     /// A chunk could not be sent.
-    UploadFails { to: NodeId, object: ObjectId, index: u32 },
+    UploadFailed { to: NodeId, object: ObjectId, index: u32 },
     /// A chunk has arrived.
-    Arrived { from: Host, transfer: Transfer },
+    ChunkArrived { from: Host, transfer: Transfer },
     /// The disk has taken a chunk that has arrived.
-    Written { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
+    ChunkWritten { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
     /// The runtime reports an event of the service.
-    Seen { daemon_run: u64, slot: Slot, event: ServiceEvent },
+    Service { daemon_run: u64, slot: Slot, event: ServiceEvent },
     /// The visit of the real site has ended.
     SiteVisited { daemon_run: u64, visit: Box<SiteVisitResult> },
     /// The runtime reports an event of the site.
@@ -58,62 +58,68 @@ pub(crate) enum News {
 
 impl World {
     /// Returns the input for the daemon of `host`, unless the daemon is dead or the news outdated.
-    pub(crate) fn heard(&mut self, host: Host, news: News) -> Option<Input> {
+    pub(crate) fn daemon_input(&mut self, host: Host, news: DaemonEvent) -> Option<Input> {
         match news {
-            News::Wake { daemon_run } => self.is_woken(host, daemon_run).then_some(Input::Timeout),
-            News::Clock { daemon_run } => self.clock(host, daemon_run),
-            News::Deliver { conn, from } => self.next_frame(conn, from, host),
-            News::Synced { daemon_run } => self.synced(host, daemon_run),
-            News::Confirmed { daemon_run, token } => {
-                self.in_daemon_run(host, daemon_run).then_some(Input::Persisted(token))
+            DaemonEvent::Wake { daemon_run } => {
+                self.take_wake_up(host, daemon_run).then_some(Input::Timeout)
             }
-            News::Store { daemon_run, event } => {
-                self.in_daemon_run(host, daemon_run).then_some(Input::Store(*event))
+            DaemonEvent::Clock { daemon_run } => self.tick_wall_clock(host, daemon_run),
+            DaemonEvent::Deliver { conn, from } => self.next_frame(conn, from, host),
+            DaemonEvent::Synced { daemon_run } => self.finish_sync(host, daemon_run),
+            DaemonEvent::FalselySynced { daemon_run, token } => {
+                self.is_current_run(host, daemon_run).then_some(Input::Persisted(token))
             }
-            News::Uploaded { to, transfer } => Some(self.uploaded(host, to, transfer)),
-            News::UploadFails { to, object, index } => {
+            DaemonEvent::Store { daemon_run, event } => {
+                self.is_current_run(host, daemon_run).then_some(Input::Store(*event))
+            }
+            DaemonEvent::Uploaded { to, transfer } => Some(self.finish_upload(host, to, transfer)),
+            DaemonEvent::UploadFailed { to, object, index } => {
                 Some(Input::Transfer(TransferEvent::UploadFailed { to, object, index }))
             }
-            News::Arrived { from, transfer } => self.arrived(from, host, transfer),
-            News::Written { daemon_run, from, object, index } => {
-                self.written(host, daemon_run, from, object, index)
+            DaemonEvent::ChunkArrived { from, transfer } => {
+                self.receive_chunk(from, host, transfer)
             }
-            News::SiteVisited { daemon_run, visit } => {
-                self.in_daemon_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
+            DaemonEvent::ChunkWritten { daemon_run, from, object, index } => {
+                self.write_chunk(host, daemon_run, from, object, index)
+            }
+            DaemonEvent::SiteVisited { daemon_run, visit } => {
+                self.is_current_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
             }
             // The service stays as it is, like an adopted unit. Without the group, the daemon starts anew.
-            News::Cleared { daemon_run } => self.in_daemon_run(host, daemon_run).then(|| {
-                Input::Cleared(
-                    group(),
-                    baton_rollout::agent::removed_groups::ServiceRemains::AdoptedUnit,
-                )
-            }),
-            News::WorkersLimited { daemon_run, order } => self
-                .in_daemon_run(host, daemon_run)
+            DaemonEvent::Cleared { daemon_run } => {
+                self.is_current_run(host, daemon_run).then(|| {
+                    Input::Cleared(
+                        group(),
+                        baton_rollout::agent::removed_groups::ServiceRemains::AdoptedUnit,
+                    )
+                })
+            }
+            DaemonEvent::WorkersLimited { daemon_run, order } => self
+                .is_current_run(host, daemon_run)
                 .then(|| self.workers_limited(host, order))
                 .flatten(),
-            News::NoTwin { daemon_run } => self
-                .in_daemon_run(host, daemon_run)
+            DaemonEvent::NoTwin { daemon_run } => self
+                .is_current_run(host, daemon_run)
                 .then_some(Input::TwinSearchDone { is_found: false }),
-            News::Site { daemon_run, event } => self
-                .in_daemon_run(host, daemon_run)
+            DaemonEvent::Site { daemon_run, event } => self
+                .is_current_run(host, daemon_run)
                 .then(|| Input::Service(Slot::First.with_name(&site()), event)),
-            News::Seen { daemon_run, slot, event } => {
+            DaemonEvent::Service { daemon_run, slot, event } => {
                 if let ServiceEvent::AssetsShared(release, _) = event {
                     self.hosts[host].assets.insert(release);
                 }
-                self.in_daemon_run(host, daemon_run)
+                self.is_current_run(host, daemon_run)
                     .then(|| Input::Service(slot.with_name(&group()), event))
             }
         }
     }
 
-    fn in_daemon_run(&self, host: Host, daemon_run: u64) -> bool {
+    fn is_current_run(&self, host: Host, daemon_run: u64) -> bool {
         self.hosts[host].daemon_run == daemon_run
     }
 
     /// Returns whether the daemon of `host` is to be woken now.
-    fn is_woken(&mut self, host: Host, daemon_run: u64) -> bool {
+    fn take_wake_up(&mut self, host: Host, daemon_run: u64) -> bool {
         let machine = &mut self.hosts[host];
         let woken = machine.daemon_run == daemon_run && machine.wake_at == Some(self.now);
         if woken {
@@ -123,20 +129,23 @@ impl World {
         woken
     }
 
-    fn clock(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
-        if !self.in_daemon_run(host, daemon_run) || self.hosts[host].daemon.is_none() {
+    fn tick_wall_clock(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
+        if !self.is_current_run(host, daemon_run) || self.hosts[host].daemon.is_none() {
             return None;
         }
-        self.give_new_token(host);
-        if !self.in_daemon_run(host, daemon_run) {
+        self.renew_token_if_stranded(host);
+        if !self.is_current_run(host, daemon_run) {
             return None;
         }
-        self.after(Duration::from_secs(1), Event::News(host, News::Clock { daemon_run }));
+        self.schedule_in(
+            Duration::from_secs(1),
+            Event::Daemon(host, DaemonEvent::Clock { daemon_run }),
+        );
         Some(Input::WallClock(self.wall_clock(host)))
     }
 
-    fn synced(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
-        if !self.in_daemon_run(host, daemon_run) {
+    fn finish_sync(&mut self, host: Host, daemon_run: u64) -> Option<Input> {
+        if !self.is_current_run(host, daemon_run) {
             return None;
         }
         let batch = self.hosts[host].disk.sync()?;

@@ -9,7 +9,7 @@ use baton_rollout::agent::shutdown;
 use baton_rollout::cluster::job::RunId;
 use baton_rollout::slot::Slot;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::faults::fault::Fault;
 use crate::faults::timed_effects::TimedEffect;
 use crate::host::disk::Disk;
@@ -22,21 +22,21 @@ pub(crate) type Host = usize;
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A slow seed has read all of a release.
-    Read { host: Host, release: ReleaseId },
+    ReleaseRead { host: Host, release: ReleaseId },
     /// A single daemon gets news.
-    News(Host, News),
+    Daemon(Host, DaemonEvent),
     /// A dial succeeds or fails.
-    Dialled { host: Host, daemon_run: u64, address: NodeAddress },
+    DialFinished { host: Host, daemon_run: u64, address: NodeAddress },
     /// A connection breaks for both peers.
     Cut { conn: ConnId },
     /// A connection is closed if it is still blocked.
     KeepAlive { conn: ConnId },
     /// A chunk may have been sent completely.
-    Flow { version: u64 },
+    AdvanceTransfers { version: u64 },
     /// Wrong bytes, sent for a chunk, reach their receiver.
     Corrupt { conn: ConnId, from: Host, to: Host, object: ObjectId, index: u32 },
     /// The process of a service takes a step. It survives its daemon.
-    Service { host: Host, process: u64, step: Step },
+    Service { host: Host, process: u64, step: ProcessStep },
     /// A hook ends that the daemon of a host has started.
     HookEnded { host: Host, slot: Slot, daemon_run: u64, hook: TrafficHook },
     /// A step of the drain ends on a host that shuts down.
@@ -60,13 +60,13 @@ pub(crate) enum Event {
     /// A host starts its daemon.
     Restart { host: Host },
     /// A host whose disk was lost returns as a new node.
-    Reborn { host: Host },
+    RejoinAsNewNode { host: Host },
     /// The disk of a daemon is replaced by this older copy.
     Restore { host: Host, disk: Box<Disk> },
     /// A wall clock is corrected.
-    ClockRight { host: Host, by_seconds: i64 },
+    CorrectClock { host: Host, by_seconds: i64 },
     /// A timed effect ends, unless it was extended meanwhile.
-    Over { host: Host, effect: TimedEffect },
+    EffectEnds { host: Host, effect: TimedEffect },
     /// A flapping service crashes again, `left` times in all.
     Flap { host: Host, left: u32 },
     /// A member sends old frames, as long as the lie with this number lasts.
@@ -78,13 +78,13 @@ pub(crate) enum Event {
     /// An operator sends a request to a daemon, and repeats it until there is an answer.
     Operate { host: Host, operation: Box<Operation>, tries: u32 },
     /// The balancer advances by one tick.
-    Balancer,
+    BalancerTick,
     /// The scenario checks the progress of the run.
-    Director,
+    DriverPoll,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ProcessStep {
     /// The process has started.
     Started,
     /// The probe succeeds from now on.

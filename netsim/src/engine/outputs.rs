@@ -10,7 +10,7 @@ use baton_protocol::node::{NodeDiagnostic, Output};
 use baton_release::portion::PortionCommand;
 use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::fault::Fault;
@@ -20,7 +20,7 @@ use crate::run::mesh::site;
 
 impl World {
     /// Carries out an output of the daemon of `host`.
-    pub(crate) fn perform(&mut self, host: Host, output: Output) {
+    pub(crate) fn apply_output(&mut self, host: Host, output: Output) {
         let daemon_run = self.hosts[host].daemon_run;
         match output {
             Output::Connection(ConnectionCommand::Dial { address: to, .. }) => self.dial(host, to),
@@ -37,52 +37,65 @@ impl World {
             }
             Output::Persist(batch) => self.persist(host, batch),
             Output::Store(command) => {
-                let event = self.store_command(host, command);
+                let event = self.run_store_command(host, command);
                 if let Some(event) = event {
-                    let delay = Duration::from_millis(5) + self.within(Duration::from_millis(100));
-                    self.after(
+                    let delay =
+                        Duration::from_millis(5) + self.random_up_to(Duration::from_millis(100));
+                    self.schedule_in(
                         delay,
-                        Event::News(host, News::Store { daemon_run, event: Box::new(event) }),
+                        Event::Daemon(
+                            host,
+                            DaemonEvent::Store { daemon_run, event: Box::new(event) },
+                        ),
                     );
                 }
             }
             Output::Service(instance, action) if instance.name == site() => {
                 self.act_on_site(host, &action)
             }
-            Output::Service(instance, action) => self.act(host, instance.slot, &action),
-            Output::Task(action) => self.task_action(host, action),
-            Output::Job(action) => self.job_action(host, action),
+            Output::Service(instance, action) => self.act_on_service(host, instance.slot, &action),
+            Output::Task(action) => self.apply_task_action(host, action),
+            Output::Job(action) => self.apply_job_action(host, action),
             Output::LimitWorkers(name, _) if name == site() || !self.mesh.has_once => {}
             Output::LimitWorkers(_, order) => self.limit_workers(host, order),
             Output::Clear(_) => {
-                self.after(Duration::ZERO, Event::News(host, News::Cleared { daemon_run }));
-                self.after(
+                self.schedule_in(
+                    Duration::ZERO,
+                    Event::Daemon(host, DaemonEvent::Cleared { daemon_run }),
+                );
+                self.schedule_in(
                     Duration::from_secs(5),
                     Event::Fault(Box::new(Fault::Crash { host, wait: Duration::ZERO })),
                 );
             }
             Output::Settings(name, _) if name == site() => {}
             Output::Settings(_, offer) => {
-                self.judge.offered(host, &self.hosts[host], &offer);
-                self.hosts[host].offer = offer;
+                self.checker.check_decrypted_settings(host, &self.hosts[host], &offer);
+                self.hosts[host].process_settings = offer;
             }
             Output::VisitSite(_, order) => self.visit_real_site(host, &order),
-            Output::Measure(measurement) => self.measure(host, measurement),
+            Output::Measure(measurement) => self.start_measurement(host, measurement),
             // No key runs on two hosts here.
             Output::SearchTwin(_) => {
-                self.after(Duration::from_secs(1), Event::News(host, News::NoTwin { daemon_run }));
+                self.schedule_in(
+                    Duration::from_secs(1),
+                    Event::Daemon(host, DaemonEvent::NoTwin { daemon_run }),
+                );
             }
             Output::Restart => {
-                self.tally.happened("daemon on an old disk starts anew");
+                self.tally.record("daemon on an old disk starts anew");
                 let wait = Duration::from_secs(1);
-                self.after(Duration::ZERO, Event::Fault(Box::new(Fault::Crash { host, wait })));
+                self.schedule_in(
+                    Duration::ZERO,
+                    Event::Fault(Box::new(Fault::Crash { host, wait })),
+                );
             }
-            Output::Response(id, answer) => self.answered(host, id, answer),
-            Output::Diagnostic(note) => self.take_note(host, &note),
+            Output::Response(id, answer) => self.handle_response(host, id, answer),
+            Output::Diagnostic(note) => self.record_diagnostic(host, &note),
         }
     }
 
-    fn store_command(&mut self, host: Host, command: StoreCommand) -> Option<StoreEvent> {
+    fn run_store_command(&mut self, host: Host, command: StoreCommand) -> Option<StoreEvent> {
         let text = match &command {
             StoreCommand::Begin { header } => format!("Begin {:?}", header.id()),
             StoreCommand::Portion(PortionCommand::Reserve(id, _)) => format!("Reserve {id:?}"),
@@ -94,42 +107,44 @@ impl World {
             StoreCommand::Begin { header } => header.id(),
             StoreCommand::Prepare { release } | StoreCommand::Seal { release } => *release,
             StoreCommand::Portion(_) => {
-                let event = machine.store.command(&self.catalog, command);
+                let event = machine.store.execute(&self.catalog, command);
                 let held = machine.store.received_portions(machine.config.node);
-                self.judge.check(portions::check(host, held, |id| self.portions.contains_key(&id)));
+                self.checker
+                    .check(portions::check(host, held, |id| self.portions.contains_key(&id)));
                 return event;
             }
             StoreCommand::Retain { .. } | StoreCommand::Check { .. } => {
-                return machine.store.command(&self.catalog, command);
+                return machine.store.execute(&self.catalog, command);
             }
         };
-        if machine.full {
+        if machine.is_disk_full {
             let reason = "no space left on device".to_owned();
             return Some(StoreEvent::NoRoom { release, missing: 1, reason });
         }
-        machine.store.command(&self.catalog, command)
+        machine.store.execute(&self.catalog, command)
     }
 
-    fn take_note(&mut self, host: Host, note: &NodeDiagnostic) {
+    fn record_diagnostic(&mut self, host: Host, note: &NodeDiagnostic) {
         let text = format!("notes {note:?}");
-        let news = !matches!(note, NodeDiagnostic::Rollout { .. }) || self.said != text;
-        if news {
+        let is_new =
+            !matches!(note, NodeDiagnostic::Rollout { .. }) || self.last_diagnostic != text;
+        if is_new {
             self.note(&format!("host {host} {text}"));
-            self.said = text;
+            self.last_diagnostic = text;
         }
         if let NodeDiagnostic::VoterFailed { reason } = note {
-            self.judge.fail(&format!("the voter of host {host} failed: {reason}"));
+            self.checker.fail(&format!("the voter of host {host} failed: {reason}"));
         }
     }
 
     fn persist(&mut self, host: Host, batch: WriteBatch) {
         let skipped = mutant::active(Mutant::SkippedSync);
         let slow = if skipped { 3000 } else { self.hosts[host].sync_millis };
-        let delay = Duration::from_micros(300) + self.within(Duration::from_millis(slow));
+        let delay = Duration::from_micros(300) + self.random_up_to(Duration::from_millis(slow));
         let (daemon_run, token) = (self.hosts[host].daemon_run, batch.token);
-        self.judge.written(self.now, &self.hosts, host, &batch);
+        self.checker.on_batch_written(self.now, &self.hosts, host, &batch);
         let machine = &mut self.hosts[host];
-        if machine.full {
+        if machine.is_disk_full {
             // The daemon tries again until there is room.
             let has_room = machine.effects.extend(TimedEffect::FullDisk, self.now);
             machine.synced_until = machine.synced_until.max(has_room);
@@ -137,9 +152,12 @@ impl World {
         machine.disk.write(batch);
         machine.synced_until = machine.synced_until.max(self.now.after(delay));
         let at = machine.synced_until;
-        self.at(at, Event::News(host, News::Synced { daemon_run }));
+        self.schedule_at(at, Event::Daemon(host, DaemonEvent::Synced { daemon_run }));
         if confirms_early() {
-            self.at(self.now, Event::News(host, News::Confirmed { daemon_run, token }));
+            self.schedule_at(
+                self.now,
+                Event::Daemon(host, DaemonEvent::FalselySynced { daemon_run, token }),
+            );
         }
     }
 }

@@ -17,76 +17,77 @@ use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::state::ReplicatedState;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
-use crate::engine::queue::Queue;
-use crate::faults::liar::Manner;
+use crate::engine::queue::EventQueue;
+use crate::faults::liar::LiarBehavior;
 use crate::faults::triggered_actions::TriggeredAction;
-use crate::host::balancer::Balancer;
+use crate::host::balancer::SimulatedBalancer;
 use crate::host::follower::FollowerProcess;
 use crate::host::simulated_host::SimulatedHost;
 use crate::host::store::Catalog;
-use crate::host::users::Surroundings;
-use crate::invariants::Judge;
-use crate::network::bulk::Bulk;
-use crate::network::link::Net;
-use crate::network::meter::Meter;
-use crate::report::tally::Tally;
+use crate::host::users::ExternalConditions;
+use crate::invariants::InvariantChecker;
+use crate::network::bulk::BulkTransfers;
+use crate::network::link::SimulatedNetwork;
+use crate::network::meter::TrafficMeter;
+use crate::report::tally::SimulationTally;
 use crate::report::timeline::Timeline;
 use crate::report::trace::Trace;
-use crate::run::mesh::{EPOCH, Mesh, Voters, address};
-use crate::run::shape::Shape;
-use crate::run::source::Source;
+use crate::run::mesh::{EPOCH, MeshFixture, TokenVoters, address};
+use crate::run::shape::MeshShape;
+use crate::run::source::SimulatedBranch;
 
 /// State of the whole simulation.
 pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) rng: Rng,
-    pub(crate) mesh: Mesh,
+    pub(crate) mesh: MeshFixture,
     pub(crate) hosts: Vec<SimulatedHost>,
-    pub(crate) names: HashMap<NodeId, Host>,
+    pub(crate) host_by_node: HashMap<NodeId, Host>,
     pub(crate) addresses: HashMap<NodeAddress, Host>,
-    pub(crate) net: Net,
+    pub(crate) net: SimulatedNetwork,
     pub(crate) catalog: Catalog,
     /// Chunks of each portion that a publisher has signed.
     pub(crate) portions: BTreeMap<ReleaseId, Arc<[ChunkRef]>>,
     pub(crate) trace: Trace,
-    pub(crate) judge: Judge,
+    pub(crate) checker: InvariantChecker,
     pub(crate) triggered_actions: Vec<TriggeredAction>,
-    pub(crate) balancer: Option<Balancer>,
-    pub(crate) around: Surroundings,
-    pub(crate) source: Source,
+    pub(crate) balancer: Option<SimulatedBalancer>,
+    pub(crate) conditions: ExternalConditions,
+    pub(crate) source: SimulatedBranch,
     pub(crate) followers: BTreeMap<Host, FollowerProcess>,
     /// Time until which the mesh's gates find no data.
-    pub(crate) metrics_from: Instant,
+    pub(crate) metrics_missing_until: Instant,
     /// Time until which the site fails its probe on all hosts.
-    pub(crate) site_up_from: Instant,
-    pub(crate) queue: Queue,
-    pub(crate) bulk: Bulk,
-    pub(crate) shape: Shape,
+    pub(crate) site_down_until: Instant,
+    pub(crate) queue: EventQueue,
+    pub(crate) bulk: BulkTransfers,
+    pub(crate) shape: MeshShape,
     /// Nodes that never return.
-    pub(crate) gone: BTreeMap<NodeId, NodeName>,
+    pub(crate) lost_nodes: BTreeMap<NodeId, NodeName>,
     /// Releases of which a copy was lost or has rotted.
-    pub(crate) touched: BTreeSet<ReleaseId>,
-    pub(crate) tally: Tally,
+    pub(crate) damaged_releases: BTreeSet<ReleaseId>,
+    pub(crate) tally: SimulationTally,
     /// Initial state of the log, if all hosts share one.
     pub(crate) state: Option<Arc<ReplicatedState>>,
-    pub(crate) meter: Meter,
+    pub(crate) meter: TrafficMeter,
     pub(crate) timeline: Option<Timeline>,
     /// Last note of any host. News of a rollout that several hosts report is recorded once.
-    pub(crate) said: String,
+    pub(crate) last_diagnostic: String,
     spins: u32,
 }
 
 impl World {
-    pub(crate) fn new(mut rng: Rng, shape: &Shape, loud: bool) -> Self {
-        let mesh = Mesh::new(&mut rng);
-        let mut voters = Voters::default();
+    pub(crate) fn new(mut rng: Rng, shape: &MeshShape, verbose: bool) -> Self {
+        let mesh = MeshFixture::new(&mut rng);
+        let mut voters = TokenVoters::default();
         let machines: Vec<_> = (0..shape.hosts)
             .map(|host| {
                 let config = mesh.config(host, &voters, shape, &mut rng);
                 if host == 0 {
-                    voters = Voters { as_of: LogIndex(1), hosts: [(config.node, host)].into() };
+                    voters =
+                        TokenVoters { as_of: LogIndex(1), hosts: [(config.node, host)].into() };
                 }
                 let mut machine = SimulatedHost::new(config, rng.below(1_000_000_000_000));
                 machine.founds = host == 0;
@@ -104,40 +105,40 @@ impl World {
             rng,
             mesh,
             hosts: machines,
-            names,
+            host_by_node: names,
             addresses: (0..shape.hosts).map(|host| (address(host), host)).collect(),
-            net: Net::new(shape.latency),
+            net: SimulatedNetwork::new(shape.latency),
             catalog: Catalog::new(),
             portions: BTreeMap::new(),
-            trace: Trace::new(loud),
-            judge: Judge::default(),
+            trace: Trace::new(verbose),
+            checker: InvariantChecker::default(),
             triggered_actions: Vec::new(),
-            balancer: shape.balancer.clone().map(Balancer::new),
-            around: Surroundings::default(),
-            source: Source::default(),
+            balancer: shape.balancer.clone().map(SimulatedBalancer::new),
+            conditions: ExternalConditions::default(),
+            source: SimulatedBranch::default(),
             followers: BTreeMap::new(),
-            metrics_from: Instant::ZERO,
-            site_up_from: Instant::ZERO,
-            queue: Queue::default(),
-            bulk: Bulk::default(),
+            metrics_missing_until: Instant::ZERO,
+            site_down_until: Instant::ZERO,
+            queue: EventQueue::default(),
+            bulk: BulkTransfers::default(),
             shape: shape.clone(),
-            gone: BTreeMap::new(),
-            touched: BTreeSet::new(),
-            tally: Tally::default(),
+            lost_nodes: BTreeMap::new(),
+            damaged_releases: BTreeSet::new(),
+            tally: SimulationTally::default(),
             state: None,
-            meter: Meter::default(),
+            meter: TrafficMeter::default(),
             timeline: None,
-            said: String::new(),
+            last_diagnostic: String::new(),
             spins: 0,
         }
     }
 
-    pub(crate) fn at(&mut self, at: Instant, event: Event) {
-        self.queue.put(at.max(self.now), event);
+    pub(crate) fn schedule_at(&mut self, at: Instant, event: Event) {
+        self.queue.push(at.max(self.now), event);
     }
 
-    pub(crate) fn after(&mut self, delay: Duration, event: Event) {
-        self.at(self.now.after(delay), event);
+    pub(crate) fn schedule_in(&mut self, delay: Duration, event: Event) {
+        self.schedule_at(self.now.after(delay), event);
     }
 
     pub(crate) fn note(&mut self, text: &str) {
@@ -146,37 +147,37 @@ impl World {
 
     /// Returns the next event, or `None` if nothing will ever happen again.
     pub(crate) fn pop(&mut self) -> Option<Event> {
-        let next = self.queue.take();
-        self.reach(next)
+        let next = self.queue.pop();
+        self.advance_to_event(next)
     }
 
     /// Returns the next event, if it happens at `end` or before.
     pub(crate) fn pop_until(&mut self, end: Instant) -> Option<Event> {
-        let next = self.queue.take_until(end);
-        self.reach(next)
+        let next = self.queue.pop_until(end);
+        self.advance_to_event(next)
     }
 
-    fn reach(&mut self, next: Option<(Instant, Event)>) -> Option<Event> {
+    fn advance_to_event(&mut self, next: Option<(Instant, Event)>) -> Option<Event> {
         let (at, event) = next?;
-        self.go_to(at);
+        self.set_time(at);
         Some(event)
     }
 
-    pub(crate) fn go_to(&mut self, at: Instant) {
+    pub(crate) fn set_time(&mut self, at: Instant) {
         self.now = at;
-        self.judge.now = at;
+        self.checker.now = at;
     }
 
     /// Returns a random time up to `max`.
-    pub(crate) fn within(&mut self, max: Duration) -> Duration {
+    pub(crate) fn random_up_to(&mut self, max: Duration) -> Duration {
         let micros = u64::try_from(max.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.rng.below(micros.max(1)))
     }
 
     /// Returns how long a step of a service takes, at least `least`.
-    pub(crate) fn pace(&mut self, least: Duration, spread: Duration) -> Duration {
-        let spread = spread / self.shape.brisk;
-        least + if self.shape.even { spread / 2 } else { self.within(spread) }
+    pub(crate) fn step_duration(&mut self, least: Duration, spread: Duration) -> Duration {
+        let spread = spread / self.shape.speedup;
+        least + if self.shape.has_uniform_timing { spread / 2 } else { self.random_up_to(spread) }
     }
 
     pub(crate) fn alive(&self) -> Vec<Host> {
@@ -189,29 +190,34 @@ impl World {
         (0..self.hosts.len()).find(leads)
     }
 
-    /// Handles an event. The scenario handles `Director` itself.
-    pub(crate) fn happen(&mut self, event: Event) {
-        let of_network = matches!(event, Event::Fault(_) | Event::Heal { .. } | Event::Clog { .. });
-        self.let_happen(event);
-        if of_network {
-            self.note_ways();
+    /// Handles an event. The scenario handles `DriverPoll` itself.
+    pub(crate) fn handle_event(&mut self, event: Event) {
+        let may_change_network =
+            matches!(event, Event::Fault(_) | Event::Heal { .. } | Event::Clog { .. });
+        self.dispatch_event(event);
+        if may_change_network {
+            self.record_blocked_directions();
         }
     }
 
-    fn let_happen(&mut self, event: Event) {
+    fn dispatch_event(&mut self, event: Event) {
         match event {
-            Event::News(host, news) => {
-                if let Some(input) = self.heard(host, news) {
+            Event::Daemon(host, news) => {
+                if let Some(input) = self.daemon_input(host, news) {
                     self.feed(host, input);
                 }
             }
-            Event::Dialled { host, daemon_run, address } => self.dialled(host, daemon_run, address),
-            Event::Read { host, release } => self.read(host, release),
+            Event::DialFinished { host, daemon_run, address } => {
+                self.finish_dial(host, daemon_run, address)
+            }
+            Event::ReleaseRead { host, release } => self.finish_reading(host, release),
             Event::Cut { conn } => self.cut(conn),
-            Event::KeepAlive { conn } if self.net.is_held(conn) => self.cut(conn),
-            Event::Flow { version } if self.bulk.is_current(version) => self.flow(),
+            Event::KeepAlive { conn } if self.net.is_conn_blocked(conn) => self.cut(conn),
+            Event::AdvanceTransfers { version } if self.bulk.is_current(version) => {
+                self.advance_transfers()
+            }
             Event::Corrupt { conn, from, to, object, index } => {
-                self.corrupt(conn, [from, to], object, index);
+                self.deliver_corrupt_chunk(conn, [from, to], object, index);
             }
             Event::HookEnded { host, slot, daemon_run, hook } => {
                 self.hook_ended(host, slot, daemon_run, hook)
@@ -221,32 +227,34 @@ impl World {
                 self.end_shutdown_step(host, slot, daemon_run, input)
             }
             Event::Follower { host, run, answer } => self.wake_follower(host, run, *answer),
-            Event::TaskEnds { host, permit } => self.task_ends(host, permit),
-            Event::TaskFound { host, permit } => self.task_found(host, permit),
-            Event::JobEnds { host, id } => self.job_ends(host, id),
-            Event::JobFound { host, id } => self.job_found(host, id),
-            Event::Measured(progress) => self.measured(*progress),
+            Event::TaskEnds { host, permit } => self.finish_task(host, permit),
+            Event::TaskFound { host, permit } => self.report_found_task(host, permit),
+            Event::JobEnds { host, id } => self.finish_job(host, id),
+            Event::JobFound { host, id } => self.report_found_job(host, id),
+            Event::Measured(progress) => self.finish_measurement(*progress),
             Event::Probe { host, daemon_run } => self.probe(host, daemon_run),
-            Event::Fault(fault) => self.inflict(*fault),
+            Event::Fault(fault) => self.inject_fault(*fault),
             Event::Restart { host } => self.start(host),
-            Event::Reborn { host } => self.reborn(host),
+            Event::RejoinAsNewNode { host } => self.rejoin_as_new_node(host),
             Event::Restore { host, disk } => self.restore(host, *disk),
-            Event::ClockRight { host, by_seconds } => self.hosts[host].wall_ahead -= by_seconds,
-            Event::Over { host, effect } => self.over(host, effect),
+            Event::CorrectClock { host, by_seconds } => self.hosts[host].wall_ahead -= by_seconds,
+            Event::EffectEnds { host, effect } => self.end_effect(host, effect),
             Event::Flap { host, left } => {
                 self.flap(host, left);
             }
             Event::Flood { host, lie } => self.flood(host, lie),
             Event::Heal { ways } => self.heal(&ways),
             Event::Clog { way } => self.partition(&[way]),
-            Event::Operate { host, operation, tries } => self.operate(host, *operation, tries),
-            Event::Balancer => self.balance(),
-            Event::KeepAlive { .. } | Event::Flow { .. } | Event::Director => {}
+            Event::Operate { host, operation, tries } => {
+                self.send_operator_request(host, *operation, tries)
+            }
+            Event::BalancerTick => self.tick_balancer(),
+            Event::KeepAlive { .. } | Event::AdvanceTransfers { .. } | Event::DriverPoll => {}
         }
     }
 
     /// Passes an input to a daemon, unless that has restarted since.
-    pub(crate) fn tell(&mut self, host: Host, daemon_run: u64, input: Input) {
+    pub(crate) fn feed_if_current(&mut self, host: Host, daemon_run: u64, input: Input) {
         if self.hosts[host].daemon_run == daemon_run {
             self.feed(host, input);
         }
@@ -255,13 +263,13 @@ impl World {
     /// Passes an input to a daemon, and carries out its outputs. Only `parallel` also drives daemons, in large meshes
     /// without faults.
     pub(crate) fn feed(&mut self, host: Host, input: Input) {
-        if self.waits(host, &input) {
+        if self.queue_if_suspended(host, &input) {
             return;
         }
         let machine = &mut self.hosts[host];
-        let local = machine.local(self.now);
+        let local = machine.local_time(self.now);
         let Some(daemon) = &mut machine.daemon else { return };
-        let lies = machine.liar.as_ref().is_some_and(|liar| liar.manner == Manner::Orders);
+        let lies = machine.liar.as_ref().is_some_and(|liar| liar.manner == LiarBehavior::Orders);
         let lies = lies && !mutant::is_any_active();
         if lies {
             mutant::set(Some(Mutant::AuthorsUnchecked));
@@ -272,55 +280,55 @@ impl World {
         }
         if let Err(panic) = handled {
             machine.daemon = None;
-            let reason = panic_text(panic.as_ref());
-            return self.judge.fail(&format!("host {host} panics: {reason}"));
+            let reason = panic_message(panic.as_ref());
+            return self.checker.fail(&format!("host {host} panics: {reason}"));
         }
-        self.judge.follow(self.now, &self.hosts, host);
+        self.checker.follow_log(self.now, &self.hosts, host);
         while let Some(output) = self.hosts[host].daemon.as_mut().and_then(Node::poll_output) {
-            self.perform(host, output);
+            self.apply_output(host, output);
         }
         let wake = self.hosts[host].daemon.as_ref().and_then(Node::poll_timeout);
-        self.plan_wake(host, wake);
-        let Self { judge, hosts, now, trace, .. } = self;
-        judge.look(*now, hosts, host, trace);
-        let moments = self.judge.moments();
-        let sprung = !moments.is_empty();
+        self.schedule_wake(host, wake);
+        let Self { checker: judge, hosts, now, trace, .. } = self;
+        judge.check_host(*now, hosts, host, trace);
+        let moments = self.checker.take_trigger_events();
+        let has_moments = !moments.is_empty();
         for moment in moments {
-            self.spring(moment);
+            self.fire_triggers(moment);
         }
-        if sprung {
-            self.note_ways();
+        if has_moments {
+            self.record_blocked_directions();
         }
     }
 
     /// Tells the judge which directions are blocked. Call this after every possible change.
-    fn note_ways(&mut self) {
+    fn record_blocked_directions(&mut self) {
         let all = 0..self.hosts.len();
-        let ways = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
-        let blocked = ways.filter(|(from, to)| self.net.is_blocked(*from, *to)).collect_set();
-        self.judge.ways(blocked);
+        let directions = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
+        let blocked = directions.filter(|(from, to)| self.net.is_blocked(*from, *to)).collect_set();
+        self.checker.set_blocked_directions(blocked);
     }
 
     /// Schedules the next wake-up of the daemon of `host`, by its own clock.
-    pub(crate) fn plan_wake(&mut self, host: Host, due: Option<Instant>) {
+    pub(crate) fn schedule_wake(&mut self, host: Host, due: Option<Instant>) {
         let machine = &mut self.hosts[host];
         let Some(due) = due else { return };
-        let mut due = machine.global(due);
+        let mut due = machine.virtual_time(due);
         if due <= self.now {
             // The daemon has just handled what is due, and would spin.
             self.spins += 1;
             due = self.now.after(Duration::from_millis(1));
             if self.spins > 100_000 {
-                self.judge.fail("a node wants to be woken in the past, for ever");
+                self.checker.fail("a node wants to be woken in the past, for ever");
             }
         }
-        let due = self.queue.when(due);
+        let due = self.queue.effective_time(due);
         if machine.wake_at.is_some_and(|at| at <= due && at > self.now) {
             return;
         }
         machine.wake_at = Some(due);
         let daemon_run = machine.daemon_run;
-        self.at(due, Event::News(host, News::Wake { daemon_run }));
+        self.schedule_at(due, Event::Daemon(host, DaemonEvent::Wake { daemon_run }));
     }
 
     pub(crate) fn wall_clock(&self, host: Host) -> UnixTime {
@@ -329,7 +337,7 @@ impl World {
     }
 }
 
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
         .unwrap_or_else(|| "without words".to_owned())

@@ -8,7 +8,7 @@ use baton_rollout::cluster::command::RolloutOperation;
 use serde::Deserialize;
 
 use crate::engine::event::Host;
-use crate::faults::liar::Manner;
+use crate::faults::liar::LiarBehavior;
 
 /// Fault, or order that an operator gives at an inconvenient time.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -206,7 +206,7 @@ pub(crate) enum Fault {
     /// Makes a member behave as no honest one does.
     Lies {
         host: Host,
-        manner: Manner,
+        manner: LiarBehavior,
         #[serde(with = "seconds")]
         wait: Duration,
     },
@@ -318,7 +318,7 @@ impl Fault {
     }
 
     /// Returns how long the fault lasts at most.
-    pub(crate) fn lasts(&self) -> Duration {
+    pub(crate) fn max_duration(&self) -> Duration {
         match self {
             Self::Crash { wait, .. }
             | Self::CrashLeader { wait }
@@ -345,8 +345,8 @@ impl Fault {
             | Self::DatabaseDown { wait }
             | Self::Burst { wait, .. }
             | Self::Lies { wait, .. } => *wait,
-            Self::ShutDown { wait, .. } => SHUTDOWN_WITHIN + *wait,
-            Self::ServiceFlaps { times, .. } => FLAP_EVERY * *times,
+            Self::ShutDown { wait, .. } => SHUTDOWN_DURATION_MAX + *wait,
+            Self::ServiceFlaps { times, .. } => FLAP_INTERVAL * *times,
             Self::Lose { .. }
             | Self::LoseHolder
             | Self::Sleep { .. }
@@ -443,10 +443,10 @@ impl Fault {
 }
 
 /// Pause between two crashes of a flapping service: it gets ready, and cannot prove itself healthy.
-pub(crate) const FLAP_EVERY: Duration = Duration::from_secs(8);
+pub(crate) const FLAP_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Longest drain at a shutdown: the hook (10 s), the balancer (3 s) and the requests (30 s).
-const SHUTDOWN_WITHIN: Duration = Duration::from_secs(44);
+const SHUTDOWN_DURATION_MAX: Duration = Duration::from_secs(44);
 
 /// Reads durations in seconds.
 pub(crate) mod seconds {

@@ -13,33 +13,33 @@ use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
 use serde::Deserialize;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
 use crate::run::mesh::{group, name};
-use crate::run::operators::{ask, deploy_of};
+use crate::run::operators::{deploy_forward, submit};
 
 /// Number of frames that a liar remembers and repeats: a random sample of all that it sent while it lied.
-const REMEMBERED: usize = 64;
+const REMEMBERED_FRAMES_MAX: usize = 64;
 
 /// Pause between two bursts of frames.
-const FLOOD_EVERY: Duration = Duration::from_millis(20);
+const FLOOD_INTERVAL: Duration = Duration::from_millis(20);
 
-const FLOOD: usize = 8;
+const FRAMES_PER_BURST: usize = 8;
 
 /// Sequence of a forged release: newer than all real ones.
 const FORGED_SEQUENCE: u64 = 1_000;
 
 /// Pause between two orders of a liar.
-const ORDER_EVERY: Duration = Duration::from_millis(300);
+const FORGED_COMMAND_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Time that a liar's own protocol code waits for an upload that is never sent.
-const STALL: Duration = Duration::from_secs(5);
+const STALLED_UPLOAD_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Manner {
+pub(crate) enum LiarBehavior {
     /// Claims to have every chunk, and sends wrong bytes.
     Corrupts,
     /// Claims to have every chunk, and sends nothing.
@@ -53,7 +53,7 @@ pub(crate) enum Manner {
     Orders,
 }
 
-impl Manner {
+impl LiarBehavior {
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::Corrupts => "liar: wrong chunks",
@@ -67,42 +67,42 @@ impl Manner {
 
 #[derive(Debug)]
 pub(crate) struct Liar {
-    pub(crate) manner: Manner,
+    pub(crate) manner: LiarBehavior,
     /// Number of this lie among those of its host.
     number: u64,
-    said: Vec<Vec<u8>>,
+    sampled_frames: Vec<Vec<u8>>,
     /// Number of frames from which the sample was drawn.
-    heard: u64,
+    frames_sent: u64,
 }
 
 impl Liar {
-    pub(crate) fn new(manner: Manner, number: u64) -> Self {
-        Self { manner, number, said: Vec::new(), heard: 0 }
+    pub(crate) fn new(manner: LiarBehavior, number: u64) -> Self {
+        Self { manner, number, sampled_frames: Vec::new(), frames_sent: 0 }
     }
 
     /// Keeps each frame with the same probability (Vitter's algorithm R).
     fn remember(&mut self, rng: &mut Rng, frame: &[u8]) {
-        if is_control_of_voters(frame) {
+        if is_consensus_frame(frame) {
             return; // consensus does not tolerate a voter that lies
         }
-        self.heard += 1;
-        if self.said.len() < REMEMBERED {
-            return self.said.push(frame.to_vec());
+        self.frames_sent += 1;
+        if self.sampled_frames.len() < REMEMBERED_FRAMES_MAX {
+            return self.sampled_frames.push(frame.to_vec());
         }
-        let at = usize::try_from(rng.below(self.heard)).unwrap_or(usize::MAX);
-        if let Some(old) = self.said.get_mut(at) {
+        let at = usize::try_from(rng.below(self.frames_sent)).unwrap_or(usize::MAX);
+        if let Some(old) = self.sampled_frames.get_mut(at) {
             *old = frame.to_vec();
         }
     }
 }
 
-fn is_control_of_voters(frame: &[u8]) -> bool {
+fn is_consensus_frame(frame: &[u8]) -> bool {
     const VOTER: u8 = 5; // the variant, as in `invariants`
     frame.get(1) == Some(&VOTER)
 }
 
 /// Returns the same message, with every chunk marked as present.
-fn boast(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
+fn claim_all_chunks(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
     let Ok(Message::Swarm(SwarmMessage::Interest { object, origin, answer, .. })) =
         codec::decode(frame)
     else {
@@ -115,16 +115,16 @@ fn boast(world: &World, frame: &[u8]) -> Option<Vec<u8>> {
 
 impl World {
     /// Makes `host` misbehave for a while. Returns whether the host exists.
-    pub(crate) fn lies(&mut self, host: Host, manner: Manner, wait: Duration) -> bool {
+    pub(crate) fn start_lying(&mut self, host: Host, manner: LiarBehavior, wait: Duration) -> bool {
         let machine = &mut self.hosts[host];
-        machine.lies += 1;
-        let lie = machine.lies;
+        machine.lie_count += 1;
+        let lie = machine.lie_count;
         machine.liar = Some(Liar::new(manner, lie));
         self.start_effect(host, TimedEffect::Lie, wait);
-        if matches!(manner, Manner::Floods | Manner::Orders) {
-            self.after(FLOOD_EVERY, Event::Flood { host, lie });
+        if matches!(manner, LiarBehavior::Floods | LiarBehavior::Orders) {
+            self.schedule_in(FLOOD_INTERVAL, Event::Flood { host, lie });
         }
-        if manner == Manner::Orders && self.hosts[host].daemon.is_some() {
+        if manner == LiarBehavior::Orders && self.hosts[host].daemon.is_some() {
             self.forge_release(host);
         }
         !self.hosts[host].lost
@@ -136,14 +136,17 @@ impl World {
         forged.signed.signatures =
             self.mesh.plain_release(FORGED_SEQUENCE + 1, 1, 4096).signed.signatures;
         let (release, header) = (forged.signed.id(), forged.signed.clone());
-        self.judge.forged = Some(release);
+        self.checker.forged = Some(release);
         self.seed(liar, forged);
-        ask(self, liar, Operation::Register { header });
-        let operation = Box::new(deploy_of(release));
-        self.after(Duration::from_secs(3), Event::Operate { host: liar, operation, tries: 0 });
+        submit(self, liar, Operation::Register { header });
+        let operation = Box::new(deploy_forward(release));
+        self.schedule_in(
+            Duration::from_secs(3),
+            Event::Operate { host: liar, operation, tries: 0 },
+        );
         let config = &self.hosts[liar].config;
-        self.tally.happened(
-            match (config.groups.is_empty(), self.judge.newest().is_voter(config.node)) {
+        self.tally.record(
+            match (config.groups.is_empty(), self.checker.newest().is_voter(config.node)) {
                 (true, _) => "forgery by a witness",
                 (false, true) => "forgery by a voter",
                 (false, false) => "forgery by a member",
@@ -152,42 +155,45 @@ impl World {
     }
 
     /// Returns the frame that `from` sends instead of `frame`. Additional frames are sent at once.
-    pub(crate) fn lie(&mut self, from: Host, to: Host, frame: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn tamper_with_frame(&mut self, from: Host, to: Host, frame: Vec<u8>) -> Vec<u8> {
         let Self { hosts, rng, .. } = self;
         let Some(liar) = &mut hosts[from].liar else { return frame };
         liar.remember(rng, &frame);
         match liar.manner {
-            Manner::Corrupts | Manner::Stalls => boast(self, &frame).unwrap_or(frame),
-            Manner::Replays if self.rng.chance(1, 8) => {
+            LiarBehavior::Corrupts | LiarBehavior::Stalls => {
+                claim_all_chunks(self, &frame).unwrap_or(frame)
+            }
+            LiarBehavior::Replays if self.rng.chance(1, 8) => {
                 if let Some(old) = self.old_frame(from) {
                     self.put_on_wire(from, to, old);
                 }
                 frame
             }
-            Manner::Replays | Manner::Floods | Manner::Orders => frame,
+            LiarBehavior::Replays | LiarBehavior::Floods | LiarBehavior::Orders => frame,
         }
     }
 
     fn old_frame(&mut self, host: Host) -> Option<Vec<u8>> {
-        let said = self.hosts[host].liar.as_ref()?.said.len() as u64;
+        let said = self.hosts[host].liar.as_ref()?.sampled_frames.len() as u64;
         let at = usize::try_from(self.rng.below(said)).ok()?;
-        self.hosts[host].liar.as_ref()?.said.get(at).cloned()
+        self.hosts[host].liar.as_ref()?.sampled_frames.get(at).cloned()
     }
 
     pub(crate) fn flood(&mut self, host: Host, lie: u64) {
         let manner = self.hosts[host].liar.as_ref().filter(|liar| liar.number == lie);
         let Some(manner) = manner.map(|liar| liar.manner) else { return };
-        let pause = if manner == Manner::Orders { ORDER_EVERY } else { FLOOD_EVERY };
-        self.after(pause, Event::Flood { host, lie });
-        if self.hosts[host].daemon.is_none() || self.hosts[host].stopped.is_some() {
+        let pause =
+            if manner == LiarBehavior::Orders { FORGED_COMMAND_INTERVAL } else { FLOOD_INTERVAL };
+        self.schedule_in(pause, Event::Flood { host, lie });
+        if self.hosts[host].daemon.is_none() || self.hosts[host].suspended.is_some() {
             return;
         }
-        if manner == Manner::Orders {
-            return self.order_without_operator(host);
+        if manner == LiarBehavior::Orders {
+            return self.send_unauthorized_command(host);
         }
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };
-        for _ in 0..FLOOD {
+        for _ in 0..FRAMES_PER_BURST {
             if let Some(old) = self.old_frame(host) {
                 self.put_on_wire(host, to, old);
             }
@@ -195,16 +201,16 @@ impl World {
     }
 
     /// Sends an order to the leader that no operator has signed. If the liar leads, another member gives it the order.
-    fn order_without_operator(&mut self, liar: Host) {
+    fn send_unauthorized_command(&mut self, liar: Host) {
         let Some(leader) = self.leader() else { return };
         let peers = self.net.peers_of(leader);
         let author = if leader == liar { self.rng.pick(&peers).copied() } else { Some(liar) };
         let Some(author) = author.filter(|author| peers.contains(author)) else { return };
         let victim = self.rng.pick(&peers).copied().unwrap_or(liar);
-        let command = self.harmful_order(self.hosts[victim].config.node);
+        let command = self.harmful_command(self.hosts[victim].config.node);
         let config = &self.hosts[author].config;
         let keys = CommandAuthor { operator: None, ..config.author() };
-        let after = self.judge.newest().applied();
+        let after = self.checker.newest().applied();
         let signed = SignedCommand::sign(keys, self.rng.next_u64(), after, command);
         if self.rng.chance(1, 4) {
             self.put_on_wire(author, leader, codec::encode(&Message::Removal(signed.clone())));
@@ -212,9 +218,9 @@ impl World {
         self.put_on_wire(author, leader, codec::encode(&Message::Propose(signed)));
     }
 
-    fn harmful_order(&mut self, node: NodeId) -> ClusterCommand {
+    fn harmful_command(&mut self, node: NodeId) -> ClusterCommand {
         let (group, person) = (group(), "mallory".to_owned());
-        let cluster = self.judge.newest();
+        let cluster = self.checker.newest();
         let permit = cluster.permits().values().next();
         match (self.rng.below(4), permit) {
             (0, Some(permit)) => {
@@ -232,31 +238,31 @@ impl World {
     }
 
     /// Returns whether a liar handles a request for chunks itself, because it only claims to have them.
-    pub(crate) fn is_lied_to(&mut self, liar: Host, from: Host, frame: &[u8]) -> bool {
+    pub(crate) fn intercept_chunk_request(&mut self, liar: Host, from: Host, frame: &[u8]) -> bool {
         let machine = &self.hosts[liar];
-        if machine.daemon.is_none() || machine.stopped.is_some() {
+        if machine.daemon.is_none() || machine.suspended.is_some() {
             return false; // its daemon does not run
         }
         let Some(manner) = machine.liar.as_ref().map(|liar| liar.manner) else {
             return false;
         };
-        if !matches!(manner, Manner::Corrupts | Manner::Stalls) {
+        if !matches!(manner, LiarBehavior::Corrupts | LiarBehavior::Stalls) {
             return false;
         }
         let Ok(Message::Swarm(SwarmMessage::Request { object, indexes })) = codec::decode(frame)
         else {
             return false;
         };
-        if manner == Manner::Corrupts {
+        if manner == LiarBehavior::Corrupts {
             for index in indexes {
-                self.send_wrong(liar, from, object, index);
+                self.send_corrupt_chunk(liar, from, object, index);
             }
         }
         true
     }
 
     /// Returns whether a liar sends something else, or nothing, instead of a chunk that it owes.
-    pub(crate) fn lies_in_bulk(
+    pub(crate) fn sabotage_upload(
         &mut self,
         liar: Host,
         to: Host,
@@ -264,20 +270,23 @@ impl World {
         index: u32,
     ) -> bool {
         match self.hosts[liar].liar.as_ref().map(|liar| liar.manner) {
-            Some(Manner::Corrupts) => self.send_wrong(liar, to, object, index),
-            Some(Manner::Stalls) => {}
+            Some(LiarBehavior::Corrupts) => self.send_corrupt_chunk(liar, to, object, index),
+            Some(LiarBehavior::Stalls) => {}
             _ => return false,
         }
         // Tell the liar's own protocol code that the upload failed, so that its state is correct when the lying ends.
         let to = self.hosts[to].config.node;
-        self.after(STALL, Event::News(liar, News::UploadFails { to, object, index }));
+        self.schedule_in(
+            STALLED_UPLOAD_DELAY,
+            Event::Daemon(liar, DaemonEvent::UploadFailed { to, object, index }),
+        );
         true
     }
 
-    fn send_wrong(&mut self, liar: Host, to: Host, object: ObjectId, index: u32) {
+    fn send_corrupt_chunk(&mut self, liar: Host, to: Host, object: ObjectId, index: u32) {
         let Some(conn) = self.net.between(liar, to) else { return };
         let delay = self.net.delay(&mut self.rng, liar, to);
-        self.after(delay, Event::Corrupt { conn, from: liar, to, object, index });
+        self.schedule_in(delay, Event::Corrupt { conn, from: liar, to, object, index });
     }
 }
 
@@ -286,15 +295,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_remembers_is_of_the_whole_lie() {
-        let (mut rng, mut liar) = (Rng::new(1), Liar::new(Manner::Replays, 1));
+    fn liar_samples_frames_evenly_over_the_whole_lie() {
+        let (mut rng, mut liar) = (Rng::new(1), Liar::new(LiarBehavior::Replays, 1));
         for at in 0..10_000_u16 {
             let [high, low] = at.to_be_bytes();
             liar.remember(&mut rng, &[1, 0, high, low]);
         }
         let said = |frame: &Vec<u8>| u16::from_be_bytes([frame[2], frame[3]]);
-        let early = liar.said.iter().filter(|frame| said(frame) < 5000).count();
-        assert_eq!(liar.said.len(), REMEMBERED);
+        let early = liar.sampled_frames.iter().filter(|frame| said(frame) < 5000).count();
+        assert_eq!(liar.sampled_frames.len(), REMEMBERED_FRAMES_MAX);
         assert!((16..=48).contains(&early), "{early} of the first half");
     }
 }

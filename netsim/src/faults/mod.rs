@@ -7,8 +7,8 @@
 pub mod apply;
 pub mod fault;
 pub mod liar;
-mod packages;
 pub mod plan;
 pub mod shrink;
 pub mod timed_effects;
 pub mod triggered_actions;
+mod upgrades;

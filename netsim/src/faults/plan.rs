@@ -15,32 +15,32 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::apply::describe;
 use crate::faults::fault::Fault;
-use crate::faults::liar::Manner;
+use crate::faults::liar::LiarBehavior;
 use crate::faults::triggered_actions::{Action, Trigger, TriggeredAction};
 use crate::host::store::ReleaseBehavior;
 
 /// Time from the start of a round in which most blue-green rollouts reach their switch.
-const SWITCH_WITHIN: Duration = Duration::from_secs(240);
+const SWITCH_WINDOW: Duration = Duration::from_secs(240);
 
 /// Number of an item: its round, and its place there, as `2.7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Item {
+pub struct PlanItemId {
     round: u32,
-    place: u32,
+    position: u32,
 }
 
-impl fmt::Display for Item {
+impl fmt::Display for PlanItemId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("{}.{}", self.round, self.place))
+        f.pad(&format!("{}.{}", self.round, self.position))
     }
 }
 
-impl FromStr for Item {
+impl FromStr for PlanItemId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let item = text.split_once('.').and_then(|(round, place)| {
-            Some(Self { round: round.parse().ok()?, place: place.parse().ok()? })
+        let item = text.split_once('.').and_then(|(round, position)| {
+            Some(Self { round: round.parse().ok()?, position: position.parse().ok()? })
         });
         item.ok_or_else(|| "an item is a round and a place, as 2.7".to_owned())
     }
@@ -48,44 +48,44 @@ impl FromStr for Item {
 
 /// Draws faults, and knows when the last of them is over.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct FaultPlan {
     /// Generator from which each round gets its own, in order.
     rounds: Rng,
     /// Generator of the current round.
     rng: Rng,
     hosts: usize,
-    without: BTreeSet<Item>,
+    without: BTreeSet<PlanItemId>,
     /// Descriptions of the items that were drawn and not left out.
-    pub(crate) items: Vec<(Item, String)>,
-    drawn: Item,
+    pub(crate) items: Vec<(PlanItemId, String)>,
+    last_drawn: PlanItemId,
     /// Time at which everything that was drawn is over.
-    pub(crate) last: Instant,
+    pub(crate) ends_at: Instant,
 }
 
-fn seconds(range: core::ops::Range<u64>, rng: &mut Rng) -> Duration {
+fn random_seconds(range: core::ops::Range<u64>, rng: &mut Rng) -> Duration {
     let micros = (range.end - range.start) * 1_000_000;
     Duration::from_secs(range.start) + Duration::from_micros(rng.below(micros.max(1)))
 }
 
-impl Plan {
-    pub(crate) fn new(mut rounds: Rng, hosts: usize, without: BTreeSet<Item>) -> Self {
+impl FaultPlan {
+    pub(crate) fn new(mut rounds: Rng, hosts: usize, without: BTreeSet<PlanItemId>) -> Self {
         let (items, last) = (Vec::new(), Instant::ZERO);
-        let (rng, drawn) = (rounds.fork(), Item { round: 0, place: 0 });
-        Self { rounds, rng, hosts, without, items, drawn, last }
+        let (rng, drawn) = (rounds.fork(), PlanItemId { round: 0, position: 0 });
+        Self { rounds, rng, hosts, without, items, last_drawn: drawn, ends_at: last }
     }
 
     /// Begins a new round, which does not depend on earlier draws.
-    fn turn(&mut self) {
+    fn start_round(&mut self) {
         self.rng = self.rounds.fork();
-        self.drawn = Item { round: self.drawn.round + 1, place: 0 };
+        self.last_drawn = PlanItemId { round: self.last_drawn.round + 1, position: 0 };
     }
 
     /// Counts an item. Returns whether it is to happen.
-    fn takes(&mut self, describe: impl FnOnce() -> String) -> bool {
-        self.drawn.place += 1;
-        let taken = !self.without.contains(&self.drawn);
+    fn include_next_item(&mut self, describe: impl FnOnce() -> String) -> bool {
+        self.last_drawn.position += 1;
+        let taken = !self.without.contains(&self.last_drawn);
         if taken {
-            self.items.push((self.drawn, describe()));
+            self.items.push((self.last_drawn, describe()));
         }
         taken
     }
@@ -93,41 +93,41 @@ impl Plan {
     /// Schedules `fault` at `at` from now, unless it is left out.
     pub(crate) fn add(&mut self, world: &mut World, at: Duration, fault: Fault) {
         let when = world.now.after(at);
-        if self.takes(|| format!("{when:?} {}", describe(&fault))) {
-            self.last = self.last.max(when.after(fault.lasts()));
-            world.at(when, Event::Fault(Box::new(fault)));
+        if self.include_next_item(|| format!("{when:?} {}", describe(&fault))) {
+            self.ends_at = self.ends_at.max(when.after(fault.max_duration()));
+            world.schedule_at(when, Event::Fault(Box::new(fault)));
         }
     }
 
-    pub(crate) fn set(&mut self, world: &mut World, triggered: TriggeredAction) {
-        if self.takes(|| format!("{triggered:?}")) {
-            self.last = self.last.max(triggered.until.after(Action::LASTS_MAX));
+    pub(crate) fn add_triggered(&mut self, world: &mut World, triggered: TriggeredAction) {
+        if self.include_next_item(|| format!("{triggered:?}")) {
+            self.ends_at = self.ends_at.max(triggered.until.after(Action::DURATION_MAX));
             world.triggered_actions.push(triggered);
         }
     }
 
     /// Draws faults while the mesh is founded, joined, and gets its first release. No node is lost yet.
-    pub(crate) fn early(&mut self, world: &mut World, span: Duration) {
-        self.turn();
+    pub(crate) fn draw_early_faults(&mut self, world: &mut World, span: Duration) {
+        self.start_round();
         if self.rng.chance(1, 2) {
             // Crash the founder before anything of the mesh is on its disk, or just after.
             let at = Duration::from_micros(self.rng.below(40_000));
-            let wait = seconds(0..4, &mut self.rng);
+            let wait = random_seconds(0..4, &mut self.rng);
             self.add(world, at, Fault::Crash { host: 0, wait });
         }
         for _ in 0..1 + self.rng.below(5) {
-            self.one(world, span);
+            self.draw_transient_fault(world, span);
         }
     }
 
     /// Begins a round of releases. Returns how the service of each behaves.
-    pub(crate) fn releases(&mut self) -> Vec<ReleaseBehavior> {
-        self.turn();
+    pub(crate) fn draw_releases(&mut self) -> Vec<ReleaseBehavior> {
+        self.start_round();
         let releases = 1 + self.rng.below(2);
-        (0..releases).map(|_| self.behavior()).collect()
+        (0..releases).map(|_| self.draw_behavior()).collect()
     }
 
-    fn behavior(&mut self) -> ReleaseBehavior {
+    fn draw_behavior(&mut self) -> ReleaseBehavior {
         match self.rng.below(12) {
             0..=1 => ReleaseBehavior::NeverReady,
             2 => ReleaseBehavior::Dies,
@@ -140,12 +140,12 @@ impl Plan {
 
     /// Draws servers that come and go during a round. Only the first round loses any, so that a third of the group is enough
     /// for the absent ones. The last host is the balancer, and stays.
-    pub(crate) fn churn(&mut self, world: &mut World, is_first: bool) {
-        let span = seconds(60..150, &mut self.rng);
+    pub(crate) fn draw_churn(&mut self, world: &mut World, is_first: bool) {
+        let span = random_seconds(60..150, &mut self.rng);
         let first = self.rng.below(self.hosts as u64) as usize;
         let servers = self.hosts - 1;
         let [lost, wiped, leaves, moves, parted] = [0, 1, 2, 3, 4].map(|it| (first + it) % servers);
-        let wait = seconds(1..90, &mut self.rng);
+        let wait = random_seconds(1..90, &mut self.rng);
         let mut faults = match is_first {
             true => vec![
                 Fault::Lose { host: lost },
@@ -156,7 +156,7 @@ impl Plan {
         };
         for _ in 0..2 {
             let host = self.rng.below(servers as u64) as usize;
-            faults.push(Fault::Away { host, wait: seconds(5..150, &mut self.rng) });
+            faults.push(Fault::Away { host, wait: random_seconds(5..150, &mut self.rng) });
         }
         faults.push(if self.rng.chance(1, 4) {
             Fault::MoveAll
@@ -166,11 +166,11 @@ impl Plan {
         faults.push(Fault::CutOff {
             host: parted,
             others: 0,
-            wait: seconds(20..70, &mut self.rng),
+            wait: random_seconds(20..70, &mut self.rng),
         });
         faults.push(Fault::Steer { order: RolloutOperation::Rollback });
         for fault in faults {
-            let at = self.within(span);
+            let at = self.random_up_to(span);
             if self.rng.chance(3, 4) {
                 self.add(world, at, fault);
             }
@@ -178,44 +178,44 @@ impl Plan {
     }
 
     /// Draws faults while the releases of this round are rolled out.
-    pub(crate) fn rollout(&mut self, world: &mut World, deploys: &[Fault]) {
-        let span = seconds(60..150, &mut self.rng);
+    pub(crate) fn draw_rollout_faults(&mut self, world: &mut World, deploys: &[Fault]) {
+        let span = random_seconds(60..150, &mut self.rng);
         for _ in 0..2 + self.rng.below(8) {
-            self.one(world, span);
+            self.draw_transient_fault(world, span);
         }
         for _ in 0..self.rng.below(4) {
-            self.triggered(world, span);
+            self.draw_triggered_action(world, span);
         }
         for _ in 0..self.rng.below(3) {
-            self.maintenance(world, span);
+            self.draw_maintenance(world, span);
         }
         for deploy in deploys {
             if self.rng.chance(1, 3) {
-                let at = self.within(span);
+                let at = self.random_up_to(span);
                 self.add(world, at, deploy.clone());
             }
         }
         if self.rng.chance(1, 2) {
-            self.people(world, span);
+            self.draw_operator_commands(world, span);
         }
         if self.rng.chance(1, 3) {
-            self.bereave(world, span);
+            self.draw_data_loss(world, span);
         }
         if self.rng.chance(1, 2) {
-            self.guards(world, span);
+            self.draw_maintenance_requests(world, span);
         }
-        self.interruption(world, span);
+        self.draw_task_interruption(world, span);
     }
 
-    fn within(&mut self, span: Duration) -> Duration {
+    fn random_up_to(&mut self, span: Duration) -> Duration {
         Duration::from_micros(self.rng.below(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    fn anybody(&mut self) -> Host {
+    fn random_host(&mut self) -> Host {
         self.rng.below(self.hosts as u64) as usize
     }
 
-    fn some(&mut self, most: usize) -> Vec<Host> {
+    fn random_hosts(&mut self, most: usize) -> Vec<Host> {
         let mut hosts: Vec<Host> = (0..self.hosts).collect();
         self.rng.shuffle(&mut hosts);
         hosts.truncate(1 + self.rng.below(most as u64) as usize);
@@ -224,32 +224,32 @@ impl Plan {
 
     /// Loses a node forever, wipes it, or restores an old copy of its disk. This happens at most once in a round: no
     /// mesh tolerates the loss of most voters at once.
-    fn bereave(&mut self, world: &mut World, span: Duration) {
-        let (at, host) = (self.within(span), self.anybody());
+    fn draw_data_loss(&mut self, world: &mut World, span: Duration) {
+        let (at, host) = (self.random_up_to(span), self.random_host());
         let fault = match self.rng.below(4) {
             0 => Fault::Lose { host },
             1 => Fault::LoseHolder,
-            2 => Fault::Wipe { host, wait: seconds(1..60, &mut self.rng) },
-            _ => Fault::Restore { host, age: seconds(1..60, &mut self.rng) },
+            2 => Fault::Wipe { host, wait: random_seconds(1..60, &mut self.rng) },
+            _ => Fault::Restore { host, age: random_seconds(1..60, &mut self.rng) },
         };
         self.add(world, at, fault);
     }
 
     /// Draws a fault from which everything recovers by itself.
-    fn one(&mut self, world: &mut World, span: Duration) {
-        let at = self.within(span);
+    fn draw_transient_fault(&mut self, world: &mut World, span: Duration) {
+        let at = self.random_up_to(span);
         let fault = match self.rng.below(4) {
-            0 => self.of_a_daemon(),
-            1 => self.of_the_network(),
-            2 => self.of_a_disk_or_clock(),
-            _ => self.of_a_machine(),
+            0 => self.daemon_fault(),
+            1 => self.network_fault(),
+            2 => self.disk_or_clock_fault(),
+            _ => self.machine_fault(),
         };
         self.add(world, at, fault);
     }
 
-    fn of_a_daemon(&mut self) -> Fault {
-        let wait = Duration::from_millis(200) + seconds(0..20, &mut self.rng);
-        let host = self.anybody();
+    fn daemon_fault(&mut self) -> Fault {
+        let wait = Duration::from_millis(200) + random_seconds(0..20, &mut self.rng);
+        let host = self.random_host();
         match self.rng.below(8) {
             0..=2 => Fault::Crash { host, wait },
             3 => Fault::CrashLeader { wait },
@@ -257,29 +257,29 @@ impl Plan {
             6 => Fault::Pause { host, wait },
             _ => {
                 let manners = [
-                    Manner::Corrupts,
-                    Manner::Stalls,
-                    Manner::Replays,
-                    Manner::Floods,
-                    Manner::Orders,
+                    LiarBehavior::Corrupts,
+                    LiarBehavior::Stalls,
+                    LiarBehavior::Replays,
+                    LiarBehavior::Floods,
+                    LiarBehavior::Orders,
                 ];
-                let manner = self.rng.pick(&manners).copied().unwrap_or(Manner::Replays);
+                let manner = self.rng.pick(&manners).copied().unwrap_or(LiarBehavior::Replays);
                 // The last host may be the only witness, which would hardly ever be drawn.
-                let is_last = manner == Manner::Orders && host.is_multiple_of(3);
+                let is_last = manner == LiarBehavior::Orders && host.is_multiple_of(3);
                 let host = if is_last { self.hosts - 1 } else { host };
-                Fault::Lies { host, manner, wait: seconds(5..60, &mut self.rng) }
+                Fault::Lies { host, manner, wait: random_seconds(5..60, &mut self.rng) }
             }
         }
     }
 
-    fn of_the_network(&mut self) -> Fault {
-        let wait = Duration::from_millis(200) + seconds(0..20, &mut self.rng);
-        let host = self.anybody();
+    fn network_fault(&mut self) -> Fault {
+        let wait = Duration::from_millis(200) + random_seconds(0..20, &mut self.rng);
+        let host = self.random_host();
         match self.rng.below(9) {
-            0..=1 => Fault::Partition { ways: self.ways(), wait },
+            0..=1 => Fault::Partition { ways: self.partition_directions(), wait },
             2 => Fault::CutOff { host, others: 0, wait },
             3 => {
-                let mut ways = self.ways();
+                let mut ways = self.partition_directions();
                 self.rng.shuffle(&mut ways);
                 ways.truncate(1 + self.rng.below(60) as usize);
                 Fault::Clog { ways, wait }
@@ -291,30 +291,33 @@ impl Plan {
         }
     }
 
-    fn of_a_disk_or_clock(&mut self) -> Fault {
-        let wait = Duration::from_millis(200) + seconds(0..20, &mut self.rng);
-        let host = self.anybody();
+    fn disk_or_clock_fault(&mut self) -> Fault {
+        let wait = Duration::from_millis(200) + random_seconds(0..20, &mut self.rng);
+        let host = self.random_host();
         match self.rng.below(10) {
             0..=2 => Fault::SlowDisk { host, millis: 50 + self.rng.below(2000), wait },
             3 => Fault::FullDisk { host, wait },
             4 => Fault::Rot { host, count: 1 + self.rng.below(8) as usize },
-            5..=6 => Fault::Sleep { host, by: seconds(1..3600, &mut self.rng) },
-            7 => Fault::WallClock { host, by_seconds: self.jump(), wait },
-            _ => Fault::LeaderClock { by_seconds: self.jump(), wait },
+            5..=6 => Fault::Sleep { host, by: random_seconds(1..3600, &mut self.rng) },
+            7 => Fault::WallClock { host, by_seconds: self.clock_jump(), wait },
+            _ => Fault::LeaderClock { by_seconds: self.clock_jump(), wait },
         }
     }
 
     /// Returns a number of seconds up to a day, forward or back.
-    fn jump(&mut self) -> i64 {
+    fn clock_jump(&mut self) -> i64 {
         i64::try_from(self.rng.below(2 * 86_400)).unwrap_or_default() - 86_400
     }
 
-    fn of_a_machine(&mut self) -> Fault {
-        let host = self.anybody();
-        let wait = seconds(10..60, &mut self.rng);
+    fn machine_fault(&mut self) -> Fault {
+        let host = self.random_host();
+        let wait = random_seconds(10..60, &mut self.rng);
         match self.rng.below(8) {
             0..=2 => Fault::Away { host, wait },
-            3 => Fault::PowerCut { hosts: self.some(self.hosts), wait: Duration::from_secs(15) },
+            3 => Fault::PowerCut {
+                hosts: self.random_hosts(self.hosts),
+                wait: Duration::from_secs(15),
+            },
             4..=5 => Fault::ServiceDies { host },
             6 => Fault::ServiceIll { host, wait },
             _ => Fault::ServiceFlaps {
@@ -324,18 +327,18 @@ impl Plan {
         }
     }
 
-    fn triggered(&mut self, world: &mut World, span: Duration) {
-        let trigger = self.rng.pick(&Trigger::DRAWN).copied().unwrap_or(Trigger::Granted);
-        let action = Action::drawn(&mut self.rng);
+    fn draw_triggered_action(&mut self, world: &mut World, span: Duration) {
+        let trigger = self.rng.pick(&Trigger::WEIGHTED).copied().unwrap_or(Trigger::Granted);
+        let action = Action::random(&mut self.rng);
         let (skip, until) = (self.rng.below(8), world.now.after(span));
-        self.set(world, TriggeredAction { trigger, skip, action, until });
+        self.add_triggered(world, TriggeredAction { trigger, skip, action, until });
     }
 
     /// Draws upgrades of most hosts, some with a permit, and ways back. The level may rise in any round, or never.
-    pub(crate) fn packages(&mut self, world: &mut World) {
-        let span = seconds(20..120, &mut self.rng);
+    pub(crate) fn draw_upgrades(&mut self, world: &mut World) {
+        let span = random_seconds(20..120, &mut self.rng);
         for host in 0..self.hosts {
-            let at = self.within(span);
+            let at = self.random_up_to(span);
             match self.rng.below(4 * self.hosts as u64) {
                 0 => {}
                 1..=2 => self.add(world, at, Fault::AskForUpgrade { host }),
@@ -343,13 +346,13 @@ impl Plan {
             }
         }
         for _ in 0..self.rng.below(3) {
-            let (at, host) = (self.within(span), self.anybody());
-            let again = at + self.within(span);
+            let (at, host) = (self.random_up_to(span), self.random_host());
+            let again = at + self.random_up_to(span);
             self.add(world, at, Fault::Downgrade { host });
             self.add(world, again, Fault::Upgrade { host });
         }
         for _ in 0..self.rng.below(3) {
-            let at = self.within(2 * span);
+            let at = self.random_up_to(2 * span);
             self.add(world, at, Fault::RaiseLevel);
         }
         let until = world.now.after(2 * span);
@@ -357,7 +360,7 @@ impl Plan {
             let actions =
                 [Action::Downgrade, Action::Downgrade, Action::CrashLeader, Action::CutLeader];
             let action = self.rng.pick(&actions).cloned().unwrap_or(Action::Downgrade);
-            self.set(
+            self.add_triggered(
                 world,
                 TriggeredAction { trigger: Trigger::LevelRaised, skip: 0, action, until },
             );
@@ -365,11 +368,11 @@ impl Plan {
     }
 
     /// Draws faults and orders at the steps of a blue-green switch, which are too short for others to hit.
-    pub(crate) fn switches(&mut self, world: &mut World) {
-        let until = world.now.after(SWITCH_WITHIN);
+    pub(crate) fn draw_switch_faults(&mut self, world: &mut World) {
+        let until = world.now.after(SWITCH_WINDOW);
         // A server goes away just after it has proved its green.
         let skip = self.rng.below(self.hosts as u64);
-        self.set(
+        self.add_triggered(
             world,
             TriggeredAction { trigger: Trigger::Closed, skip, action: Action::NodeAway, until },
         );
@@ -378,18 +381,24 @@ impl Plan {
         } else {
             Action::GoBack
         };
-        for action in
-            [back, Action::ServiceDies, Action::drawn(&mut self.rng), Action::drawn(&mut self.rng)]
-        {
+        for action in [
+            back,
+            Action::ServiceDies,
+            Action::random(&mut self.rng),
+            Action::random(&mut self.rng),
+        ] {
             let skip = self.rng.below(3);
-            self.set(world, TriggeredAction { trigger: Trigger::Switched, skip, action, until });
+            self.add_triggered(
+                world,
+                TriggeredAction { trigger: Trigger::Switched, skip, action, until },
+            );
         }
     }
 
     /// Puts a server into maintenance just when it is taken out of action.
-    fn maintenance(&mut self, world: &mut World, span: Duration) {
+    fn draw_maintenance(&mut self, world: &mut World, span: Duration) {
         let (skip, until) = (self.rng.below(12), world.now.after(span));
-        self.set(
+        self.add_triggered(
             world,
             TriggeredAction { trigger: Trigger::Begun, skip, action: Action::Maintain, until },
         );
@@ -397,47 +406,50 @@ impl Plan {
 
     /// Crashes a daemon whose host has just started a task, or takes its machine down. Few releases have a task, and tasks
     /// are short, so that other faults rarely interrupt one.
-    fn interruption(&mut self, world: &mut World, span: Duration) {
+    fn draw_task_interruption(&mut self, world: &mut World, span: Duration) {
         let action = if self.rng.chance(1, 2) { Action::CrashNode } else { Action::NodeAway };
         let (skip, until) = (self.rng.below(2), world.now.after(span));
-        self.set(world, TriggeredAction { trigger: Trigger::TaskStarted, skip, action, until });
+        self.add_triggered(
+            world,
+            TriggeredAction { trigger: Trigger::TaskStarted, skip, action, until },
+        );
     }
 
     /// Strikes at the steps of some runs of the job, which are too short for most other faults.
-    pub(crate) fn jobs(&mut self, world: &mut World) {
+    pub(crate) fn draw_job_faults(&mut self, world: &mut World) {
         use Action::{CrashLeader, CrashNode, CutLeader, NodeAway, StopLeader, StopNode};
         let actions = [CrashNode, NodeAway, StopNode, CrashLeader, StopLeader, CutLeader];
         for trigger in [Trigger::JobAssigned, Trigger::JobStarted] {
             let Some(action) = self.rng.pick(&actions).cloned() else { return };
-            let (skip, until) = (self.rng.below(2), self.last);
-            self.set(world, TriggeredAction { trigger, skip, action, until });
+            let (skip, until) = (self.rng.below(2), self.ends_at);
+            self.add_triggered(world, TriggeredAction { trigger, skip, action, until });
         }
     }
 
     /// Draws one or two orders of operators, at the same time.
-    fn people(&mut self, world: &mut World, span: Duration) {
-        let at = self.within(span);
+    fn draw_operator_commands(&mut self, world: &mut World, span: Duration) {
+        let at = self.random_up_to(span);
         for _ in 0..1 + self.rng.below(2) {
-            let order = self.order();
+            let order = self.operator_command();
             self.add(world, at, order);
         }
     }
 
     /// Draws orders to work on some servers. Half of them come at once, as from a tool that runs everywhere. The last host
     /// is often a voter without services.
-    fn guards(&mut self, world: &mut World, span: Duration) {
-        let together = self.within(span);
+    fn draw_maintenance_requests(&mut self, world: &mut World, span: Duration) {
+        let together = self.random_up_to(span);
         for _ in 0..2 + self.rng.below(5) {
-            let host = if self.rng.chance(1, 4) { self.hosts - 1 } else { self.anybody() };
-            let at = if self.rng.chance(1, 2) { together } else { self.within(span) };
+            let host = if self.rng.chance(1, 4) { self.hosts - 1 } else { self.random_host() };
+            let at = if self.rng.chance(1, 2) { together } else { self.random_up_to(span) };
             let reboots = self.rng.chance(1, 2);
             let order = if reboots { Fault::Reboot { host } } else { Fault::Guard { host } };
             self.add(world, at, order);
         }
     }
 
-    fn order(&mut self) -> Fault {
-        let host = self.anybody();
+    fn operator_command(&mut self) -> Fault {
+        let host = self.random_host();
         match self.rng.below(10) {
             0..=1 => Fault::Steer { order: RolloutOperation::Pause },
             2 => Fault::Steer { order: RolloutOperation::Resume },
@@ -452,7 +464,7 @@ impl Plan {
     }
 
     /// Returns directions to block: some hosts cannot reach some others, or neither side the other.
-    fn ways(&mut self) -> Vec<(Host, Host)> {
+    fn partition_directions(&mut self) -> Vec<(Host, Host)> {
         let mut all: Vec<Host> = (0..self.hosts).collect();
         self.rng.shuffle(&mut all);
         let cut = 1 + self.rng.below(self.hosts as u64 / 2) as usize;
@@ -466,27 +478,27 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::shape::Shape;
+    use crate::run::shape::MeshShape;
 
     /// Returns the items of three rounds. All but the first begin later with a longer `pause`.
-    fn drawn(without: &[&str], pause: u64) -> Vec<(Item, String)> {
-        let mut world = World::new(Rng::new(1), &Shape::calm(7), false);
+    fn draw_items(without: &[&str], pause: u64) -> Vec<(PlanItemId, String)> {
+        let mut world = World::new(Rng::new(1), &MeshShape::calm(7), false);
         let without = without.iter().map(|item| item.parse().unwrap()).collect();
-        let mut plan = Plan::new(Rng::new(2), 7, without);
-        plan.early(&mut world, Duration::from_secs(20));
+        let mut plan = FaultPlan::new(Rng::new(2), 7, without);
+        plan.draw_early_faults(&mut world, Duration::from_secs(20));
         for _ in 0..2 {
             world.now = world.now.after(Duration::from_secs(pause));
             world.rng.next_u64(); // events in between also draw
-            plan.releases();
-            plan.rollout(&mut world, &[]);
+            plan.draw_releases();
+            plan.draw_rollout_faults(&mut world, &[]);
         }
         plan.items
     }
 
     #[test]
-    fn an_item_that_is_left_out_changes_no_other() {
-        let all = drawn(&[], 100);
-        let some = drawn(&["1.1", "2.2"], 100);
+    fn leaving_out_an_item_changes_no_other_item() {
+        let all = draw_items(&[], 100);
+        let some = draw_items(&["1.1", "2.2"], 100);
         let left = all.iter().filter(|(item, _)| !some.iter().any(|(it, _)| it == item));
         let left: Vec<_> = left.map(|(item, _)| item.to_string()).collect();
         assert_eq!(left, ["1.1", "2.2"]);
@@ -495,8 +507,9 @@ mod tests {
 
     #[test]
     fn a_round_that_begins_later_has_the_same_items() {
-        let numbers = |items: Vec<(Item, String)>| items.into_iter().map(|it| it.0).collect();
-        let [early, late]: [Vec<Item>; 2] = [100, 170].map(|pause| numbers(drawn(&[], pause)));
+        let numbers = |items: Vec<(PlanItemId, String)>| items.into_iter().map(|it| it.0).collect();
+        let [early, late]: [Vec<PlanItemId>; 2] =
+            [100, 170].map(|pause| numbers(draw_items(&[], pause)));
         assert_eq!(early, late);
     }
 }

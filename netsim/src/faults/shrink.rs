@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::faults::plan::Item;
-use crate::run::seed::{Failure, Options, run};
+use crate::faults::plan::PlanItemId;
+use crate::run::seed::{SimulationFailure, SimulationOptions, run};
 use baton_base::collect::CollectTree as _;
 
 /// Maximum number of runs. Each takes a few seconds.
 const RUNS_MAX: u32 = 80;
 
-impl Failure {
+impl SimulationFailure {
     /// Returns the command that reproduces the failure in a checkout.
-    pub fn replay(&self) -> String {
-        let Options {
+    pub fn replay_command(&self) -> String {
+        let SimulationOptions {
             hosts,
             faults,
             two_slots,
@@ -26,37 +26,38 @@ impl Failure {
             once,
             mutant,
             without,
-            story,
+            scenario: story,
             ..
         } = &*self.options;
-        let mut words = vec!["cargo run --profile simulator -p baton-netsim --".to_owned()];
+        let mut args = vec!["cargo run --profile simulator -p baton-netsim --".to_owned()];
         match story {
             Some(story) => {
-                words.push(format!("run {} --seed {}", story.file().display(), self.seed))
+                args.push(format!("run {} --seed {}", story.file().display(), self.seed))
             }
             None => {
-                words.push(format!("replay {}", self.seed));
-                words.extend(
-                    (*hosts != Options::default().hosts).then(|| format!("--hosts {hosts}")),
+                args.push(format!("replay {}", self.seed));
+                args.extend(
+                    (*hosts != SimulationOptions::default().hosts)
+                        .then(|| format!("--hosts {hosts}")),
                 );
-                words.extend((!faults).then(|| "--calm".to_owned()));
-                words.extend(two_slots.then(|| "--two-slots".to_owned()));
-                words.extend(upgrades.then(|| "--upgrades".to_owned()));
-                words.extend(jobs.then(|| "--jobs".to_owned()));
-                words.extend(site.then(|| "--site".to_owned()));
-                words.extend(churn.then(|| "--churn".to_owned()));
-                words.extend(portions.then(|| "--portions".to_owned()));
-                words.extend(settings.then(|| "--settings".to_owned()));
-                words.extend(documents.then(|| "--documents".to_owned()));
-                words.extend(once.then(|| "--once".to_owned()));
+                args.extend((!faults).then(|| "--calm".to_owned()));
+                args.extend(two_slots.then(|| "--two-slots".to_owned()));
+                args.extend(upgrades.then(|| "--upgrades".to_owned()));
+                args.extend(jobs.then(|| "--jobs".to_owned()));
+                args.extend(site.then(|| "--site".to_owned()));
+                args.extend(churn.then(|| "--churn".to_owned()));
+                args.extend(portions.then(|| "--portions".to_owned()));
+                args.extend(settings.then(|| "--settings".to_owned()));
+                args.extend(documents.then(|| "--documents".to_owned()));
+                args.extend(once.then(|| "--once".to_owned()));
             }
         }
-        words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
+        args.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));
         if !without.is_empty() {
             let items: Vec<_> = without.iter().map(ToString::to_string).collect();
-            words.push(format!("--without {}", items.join(",")));
+            args.push(format!("--without {}", items.join(",")));
         }
-        words.join(" ")
+        args.join(" ")
     }
 
     /// Returns the name of the property that did not hold, without details.
@@ -69,13 +70,13 @@ impl Failure {
 /// Leaves items out of the plan by halves, quarters and so on, and then one by one until none can go, as long as the
 /// same property breaks. This is Zeller's delta debugging without the complements: the last rounds
 /// find the same.
-pub fn shrink(failure: &Failure) -> Failure {
+pub fn shrink(failure: &SimulationFailure) -> SimulationFailure {
     let mut best = failure.clone();
     let mut left = RUNS_MAX;
     let mut size = best.plan.len().div_ceil(2);
     loop {
         let before = best.plan.len();
-        best = pass(best, size, &mut left);
+        best = shrink_pass(best, size, &mut left);
         match size {
             0 | 1 if left == 0 || best.plan.len() >= before => return best,
             0 | 1 => {}
@@ -85,23 +86,23 @@ pub fn shrink(failure: &Failure) -> Failure {
 }
 
 /// Tries to leave out each group of `size` items in turn.
-fn pass(mut best: Failure, size: usize, left: &mut u32) -> Failure {
-    let items: Vec<Item> = best.plan.iter().map(|(item, _)| *item).collect();
+fn shrink_pass(mut best: SimulationFailure, size: usize, left: &mut u32) -> SimulationFailure {
+    let items: Vec<PlanItemId> = best.plan.iter().map(|(item, _)| *item).collect();
     for some in items.chunks(size.max(1)) {
         if *left == 0 {
             break;
         }
         *left -= 1;
-        best = without(&best, some).unwrap_or(best);
+        best = rerun_without(&best, some).unwrap_or(best);
     }
     best
 }
 
 /// Returns the failure without `items`, if the same property breaks.
-fn without(failure: &Failure, items: &[Item]) -> Option<Failure> {
-    let without: BTreeSet<Item> =
+fn rerun_without(failure: &SimulationFailure, items: &[PlanItemId]) -> Option<SimulationFailure> {
+    let without: BTreeSet<PlanItemId> =
         failure.options.without.iter().chain(items).copied().collect_set();
-    let options = Options { without, loud: false, ..(*failure.options).clone() };
+    let options = SimulationOptions { without, verbose: false, ..(*failure.options).clone() };
     run(failure.seed, &options).err().filter(|smaller| smaller.property() == failure.property())
 }
 
@@ -112,11 +113,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_says_all_that_the_run_was_given() {
+    fn replay_command_includes_all_options_of_the_run() {
         let without = ["1.2", "3.1"].map(|item| item.parse().unwrap()).into();
         let mutant = Some(Mutant::CapIgnored);
-        let options = Box::new(Options { hosts: 7, mutant, without, ..Options::default() });
-        let failure = Failure {
+        let options = Box::new(SimulationOptions {
+            hosts: 7,
+            mutant,
+            without,
+            ..SimulationOptions::default()
+        });
+        let failure = SimulationFailure {
             seed: 17,
             options,
             reason: "cap: 3 are down".to_owned(),
@@ -126,12 +132,16 @@ mod tests {
         };
         let command = "cargo run --profile simulator -p baton-netsim -- replay 17 --hosts 7 --mutant CapIgnored \
                        --without 1.2,3.1";
-        assert_eq!(failure.replay(), command);
+        assert_eq!(failure.replay_command(), command);
     }
 
     #[test]
-    fn what_is_left_of_a_plan_fails_the_same_and_with_nothing_more_left_out() {
-        let options = Options { hosts: 5, mutant: Some(Mutant::CapIgnored), ..Options::default() };
+    fn shrunk_plan_is_minimal_and_breaks_the_same_property() {
+        let options = SimulationOptions {
+            hosts: 5,
+            mutant: Some(Mutant::CapIgnored),
+            ..SimulationOptions::default()
+        };
         let failure = (1..9).find_map(|seed| run(seed, &options).err()).unwrap();
         let least = shrink(&failure);
         assert_eq!(least.property(), failure.property());
@@ -139,7 +149,7 @@ mod tests {
         let again = run(least.seed, &least.options).unwrap_err();
         assert_eq!(again, least);
         for (item, _) in &least.plan {
-            assert!(without(&least, &[*item]).is_none());
+            assert!(rerun_without(&least, &[*item]).is_none());
         }
     }
 }

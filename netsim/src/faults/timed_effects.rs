@@ -13,17 +13,17 @@ pub(crate) enum TimedEffect {
     /// The daemon is suspended.
     Suspended,
     /// The link loses packets.
-    Loss,
+    PacketLoss,
     /// The link is slow.
-    Link,
+    SlowLink,
     /// Received chunks are corrupted.
-    Garbles,
+    CorruptChunks,
     /// Syncs are slow.
-    Syncs,
+    SlowDisk,
     /// The disk is full.
     FullDisk,
     /// The service is not ready.
-    Ill,
+    Unready,
     /// The member misbehaves.
     Lie,
 }
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_later_of_two_counts_and_kinds_are_apart() {
+    fn overlapping_effects_keep_the_later_end_per_kind() {
         let mut effects = TimedEffects::default();
         let [early, late] = [1, 60].map(Instant::from_micros);
         assert_eq!(effects.extend(TimedEffect::Down, late), late);
         assert_eq!(effects.extend(TimedEffect::Down, early), late);
         assert!(!effects.is_over(TimedEffect::Down, early));
-        assert!(effects.is_over(TimedEffect::Loss, early));
+        assert!(effects.is_over(TimedEffect::PacketLoss, early));
         assert!(effects.is_over(TimedEffect::Down, late));
     }
 }

@@ -19,14 +19,14 @@ use crate::run::mesh::group;
 const DELAY_MAX: Duration = Duration::from_millis(60);
 
 /// Minimum time in maintenance: longer than a permit takes to reach its proof.
-const MAINTAINED: Duration = Duration::from_secs(20);
+const MAINTENANCE_DURATION_MIN: Duration = Duration::from_secs(20);
 
 /// Minimum time for which a node is cut off: until the next run of a job is due.
-const ISOLATED: Duration = Duration::from_secs(70);
+const ISOLATION_DURATION_MIN: Duration = Duration::from_secs(70);
 
 /// Event that can trigger an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum TriggerEvent {
     Granted(NodeId),
     /// A node may take its service out of action.
     Begun(NodeId),
@@ -117,7 +117,7 @@ pub(crate) struct TriggeredAction {
 
 impl Trigger {
     /// Triggers, each as often as it is to be drawn.
-    pub(crate) const DRAWN: [Self; 8] = [
+    pub(crate) const WEIGHTED: [Self; 8] = [
         Self::Granted,
         Self::Granted,
         Self::Begun,
@@ -148,9 +148,9 @@ impl Trigger {
 
 impl Action {
     /// Longest effect of an action: a machine is down.
-    pub(crate) const LASTS_MAX: Duration = Duration::from_secs(60);
+    pub(crate) const DURATION_MAX: Duration = Duration::from_secs(60);
 
-    pub(crate) fn drawn(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng) -> Self {
         match rng.below(22) {
             0..=3 => Self::Squeeze,
             4 => Self::CrashNode,
@@ -174,20 +174,20 @@ impl Action {
 }
 
 impl TriggeredAction {
-    fn fits(&self, moment: Moment) -> bool {
+    fn matches(&self, moment: TriggerEvent) -> bool {
         let trigger = match moment {
-            Moment::Granted(_) => Trigger::Granted,
-            Moment::Begun(_) => Trigger::Begun,
-            Moment::Closed(_) => Trigger::Closed,
-            Moment::Failed(_) => Trigger::Failed,
-            Moment::Created => Trigger::Created,
-            Moment::Voters => Trigger::Voters,
-            Moment::Switched => Trigger::Switched,
-            Moment::LevelRaised => Trigger::LevelRaised,
-            Moment::TaskStarted(_) => Trigger::TaskStarted,
-            Moment::JobAssigned(_) => Trigger::JobAssigned,
-            Moment::Ready(_) => Trigger::Ready,
-            Moment::JobStarted(_) => Trigger::JobStarted,
+            TriggerEvent::Granted(_) => Trigger::Granted,
+            TriggerEvent::Begun(_) => Trigger::Begun,
+            TriggerEvent::Closed(_) => Trigger::Closed,
+            TriggerEvent::Failed(_) => Trigger::Failed,
+            TriggerEvent::Created => Trigger::Created,
+            TriggerEvent::Voters => Trigger::Voters,
+            TriggerEvent::Switched => Trigger::Switched,
+            TriggerEvent::LevelRaised => Trigger::LevelRaised,
+            TriggerEvent::TaskStarted(_) => Trigger::TaskStarted,
+            TriggerEvent::JobAssigned(_) => Trigger::JobAssigned,
+            TriggerEvent::Ready(_) => Trigger::Ready,
+            TriggerEvent::JobStarted(_) => Trigger::JobStarted,
         };
         self.trigger == trigger
     }
@@ -195,58 +195,60 @@ impl TriggeredAction {
 
 impl World {
     /// Carries out the actions that wait for this event.
-    pub(crate) fn spring(&mut self, moment: Moment) {
+    pub(crate) fn fire_triggers(&mut self, moment: TriggerEvent) {
         let now = self.now;
         self.triggered_actions.retain(|triggered| triggered.until >= now);
-        let mut sprung = Vec::new();
+        let mut fired = Vec::new();
         self.triggered_actions.retain_mut(|triggered| {
-            if !triggered.fits(moment) {
+            if !triggered.matches(moment) {
                 return true;
             }
             if triggered.skip > 0 {
                 triggered.skip -= 1;
                 return true;
             }
-            sprung.push((triggered.trigger, triggered.action.clone()));
+            fired.push((triggered.trigger, triggered.action.clone()));
             false
         });
-        for (trigger, action) in sprung {
+        for (trigger, action) in fired {
             count(&mut self.tally.triggered_actions, trigger.name());
             self.note(&format!("TRAP {action:?} at {moment:?}"));
-            self.act_on(moment, action);
+            self.run_triggered_action(moment, action);
         }
     }
 
-    fn host_of(&mut self, moment: Moment) -> Host {
+    fn host_of(&mut self, moment: TriggerEvent) -> Host {
         let node = match moment {
-            Moment::Granted(node)
-            | Moment::Begun(node)
-            | Moment::Closed(node)
-            | Moment::JobAssigned(node)
-            | Moment::Failed(node) => self.names.get(&node).copied(),
-            Moment::Created | Moment::Voters => self.leader(),
-            Moment::Switched | Moment::LevelRaised => {
+            TriggerEvent::Granted(node)
+            | TriggerEvent::Begun(node)
+            | TriggerEvent::Closed(node)
+            | TriggerEvent::JobAssigned(node)
+            | TriggerEvent::Failed(node) => self.host_by_node.get(&node).copied(),
+            TriggerEvent::Created | TriggerEvent::Voters => self.leader(),
+            TriggerEvent::Switched | TriggerEvent::LevelRaised => {
                 Some(self.rng.below(self.hosts.len() as u64) as Host)
             }
-            Moment::TaskStarted(host) | Moment::JobStarted(host) | Moment::Ready(host) => {
-                Some(host)
-            }
+            TriggerEvent::TaskStarted(host)
+            | TriggerEvent::JobStarted(host)
+            | TriggerEvent::Ready(host) => Some(host),
         };
         node.unwrap_or_default()
     }
 
-    fn act_on(&mut self, moment: Moment, action: Action) {
+    fn run_triggered_action(&mut self, moment: TriggerEvent, action: Action) {
         let host = self.host_of(moment);
         let leader = self.leader().unwrap_or(host);
-        let wait = Duration::from_secs(2) + self.within(Duration::from_secs(20));
+        let wait = Duration::from_secs(2) + self.random_up_to(Duration::from_secs(20));
         let fault = match action {
-            Action::Squeeze => return self.squeeze(host),
-            Action::GoBack => return self.go_back(host, wait),
+            Action::Squeeze => return self.exhaust_cap(host),
+            Action::GoBack => return self.schedule_rollback(host, wait),
             Action::Downgrade => Fault::Downgrade { host },
             Action::CrashNode => Fault::Crash { host, wait },
             Action::NodeAway => Fault::Away { host, wait: wait * 2 },
             Action::LoseNode => Fault::Lose { host },
-            Action::CutNode => Fault::CutOff { host, others: 0, wait: ISOLATED + wait },
+            Action::CutNode => {
+                Fault::CutOff { host, others: 0, wait: ISOLATION_DURATION_MIN + wait }
+            }
             Action::LoseLeader => Fault::Lose { host: leader },
             Action::ShutDownNode => Fault::ShutDown { host, wait: wait / 2 },
             Action::ServiceDies => Fault::ServiceDies { host },
@@ -262,14 +264,14 @@ impl World {
             Action::Remove => Fault::Remove { host },
             Action::Quarantine => Fault::Quarantine { host },
             Action::Override => Fault::Override { host },
-            Action::Maintain => Fault::Maintenance { host, wait: MAINTAINED + wait },
+            Action::Maintain => Fault::Maintenance { host, wait: MAINTENANCE_DURATION_MIN + wait },
         };
-        let delay = self.within(DELAY_MAX);
-        self.after(delay, Event::Fault(Box::new(fault)));
+        let delay = self.random_up_to(DELAY_MAX);
+        self.schedule_in(delay, Event::Fault(Box::new(fault)));
     }
 
-    fn go_back(&mut self, host: Host, delay: Duration) {
-        let Some(release) = self.judge.newest().groups().get(&group()).and_then(|it| it.stable)
+    fn schedule_rollback(&mut self, host: Host, delay: Duration) {
+        let Some(release) = self.checker.newest().groups().get(&group()).and_then(|it| it.stable)
         else {
             return;
         };
@@ -282,22 +284,25 @@ impl World {
             skips_guard: false,
             allow_downtime: false,
         };
-        self.after(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
+        self.schedule_in(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
     }
 
     /// Uses up the cap until after the node returns and asks to begin.
-    fn squeeze(&mut self, host: Host) {
-        let away = Duration::from_secs(30) + self.within(Duration::from_secs(30));
-        let delay = self.within(Duration::from_millis(3));
+    fn exhaust_cap(&mut self, host: Host) {
+        let away = Duration::from_secs(30) + self.random_up_to(Duration::from_secs(30));
+        let delay = self.random_up_to(Duration::from_millis(3));
         // Isolate the node at once, so that it learns of its permit only when it returns. If it asked in vain, it would
         // give the permit back before.
-        let wait = Duration::from_secs(12) + self.within(Duration::from_secs(10));
-        self.after(Duration::ZERO, Event::Fault(Box::new(Fault::CutOff { host, others: 0, wait })));
+        let wait = Duration::from_secs(12) + self.random_up_to(Duration::from_secs(10));
+        self.schedule_in(
+            Duration::ZERO,
+            Event::Fault(Box::new(Fault::CutOff { host, others: 0, wait })),
+        );
         let mut others: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
         self.rng.shuffle(&mut others);
-        others.truncate(self.judge.limit() as usize);
+        others.truncate(self.checker.limit() as usize);
         for host in others {
-            self.after(delay, Event::Fault(Box::new(Fault::Away { host, wait: away })));
+            self.schedule_in(delay, Event::Fault(Box::new(Fault::Away { host, wait: away })));
         }
     }
 }

@@ -20,20 +20,20 @@ use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::service::{AgentAnswer, Service};
+use crate::host::service::{AgentResponse, ServiceInstance};
 use crate::host::simulated_host::SimulatedHost;
-use crate::host::users::{Load, Served};
+use crate::host::users::{RequestResult, UserLoad};
 use crate::run::mesh::group;
-use crate::run::shape::Shape;
+use crate::run::shape::MeshShape;
 
 /// Tick of the balancer. Its intervals are multiples of this.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Ticks between two readings by the daemon, as often as the real daemon reads.
-const LOOK_TICKS: u64 = 2;
+const POLL_TICKS: u64 = 2;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Traits {
+pub(crate) struct BalancerParams {
     /// Host beside which the balancer runs.
     pub(crate) host: Host,
     agent_ticks: u64,
@@ -47,13 +47,13 @@ pub(crate) struct Traits {
     /// Time until which the balancer ignores weights. An operator then corrects its configuration.
     pub(crate) unweighted_until: Instant,
     /// Requests of the users, if the balancer counts them. Its own check then only connects, as in a backend that baton writes.
-    pub(crate) load: Option<Load>,
+    pub(crate) load: Option<UserLoad>,
     rng: Rng,
 }
 
-impl Traits {
+impl BalancerParams {
     /// Returns a balancer with the defaults of HAProxy: it checks, and asks the agents, every 2 s.
-    pub(crate) fn haproxy(host: Host, load: Option<Load>, seed: u64) -> Self {
+    pub(crate) fn haproxy(host: Host, load: Option<UserLoad>, seed: u64) -> Self {
         Self {
             host,
             agent_ticks: 8,
@@ -70,7 +70,7 @@ impl Traits {
 
     /// Draws a balancer for half of the seeds. It has its own generator, so that the rest of the run stays the same
     /// with and without a balancer.
-    pub(crate) fn drawn(seed: u64, shape: &Shape) -> Option<Self> {
+    pub(crate) fn random(seed: u64, shape: &MeshShape) -> Option<Self> {
         let mut rng = Rng::new(seed ^ 0x6261_6c61_6e63_6572);
         let host = match shape.witness {
             true => shape.hosts.checked_sub(1)?,
@@ -93,23 +93,23 @@ impl Traits {
 
 type Weights = BTreeMap<(Host, Slot), Weight>;
 
-pub(crate) struct Balancer {
-    traits: Traits,
+pub(crate) struct SimulatedBalancer {
+    params: BalancerParams,
     ticks: u64,
-    servers: BTreeMap<(Host, Slot), Server>,
-    lanes: BTreeMap<(Host, Slot), UpstreamState>,
+    servers: BTreeMap<(Host, Slot), BackendState>,
+    upstreams: BTreeMap<(Host, Slot), UpstreamState>,
     /// Tick at which a steered balancer has loaded these weights.
     reload: Option<(u64, Weights)>,
 }
 
 #[derive(Default)]
-struct Server {
+struct BackendState {
     /// Weight that the agent named last. It stays as it is while the agent answers nothing.
     weight: Weight,
     agent_up: bool,
     up: bool,
     /// Consecutive checks that contradict `up`.
-    against: u32,
+    contrary_checks: u32,
     sessions: u32,
     requests: RequestCount,
     /// Requests since the last reading.
@@ -119,57 +119,57 @@ struct Server {
     maintained_until: Option<Instant>,
 }
 
-impl Server {
+impl BackendState {
     fn is_up(&self) -> bool {
         self.up && self.agent_up && self.maintained_until.is_none()
     }
 
-    fn sends(&self) -> bool {
+    fn gets_traffic(&self) -> bool {
         self.is_up() && self.weight > Weight(0)
     }
 
     /// Returns whether any client gets to the server, if only one with a cookie.
-    fn is_reached(&self, traits: &Traits) -> bool {
-        self.sends() || (traits.sticky && self.is_up())
+    fn is_reached(&self, params: &BalancerParams) -> bool {
+        self.gets_traffic() || (params.sticky && self.is_up())
     }
 
-    fn receive(&mut self, service: &Service) {
-        match service.answer {
-            AgentAnswer::Nothing => {}
-            AgentAnswer::Up => (self.agent_up, self.weight) = (true, service.weight),
-            AgentAnswer::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
-            AgentAnswer::Down => self.agent_up = false,
-            AgentAnswer::Idle => (self.agent_up, self.weight) = (false, Weight(0)),
+    fn apply_agent_response(&mut self, service: &ServiceInstance) {
+        match service.agent_response {
+            AgentResponse::Nothing => {}
+            AgentResponse::Up => (self.agent_up, self.weight) = (true, service.weight),
+            AgentResponse::Drain => (self.agent_up, self.weight) = (true, Weight(0)),
+            AgentResponse::Down => self.agent_up = false,
+            AgentResponse::Idle => (self.agent_up, self.weight) = (false, Weight(0)),
         }
     }
 
-    fn check(&mut self, passes: bool, traits: &Traits) {
-        self.against = if passes == self.up { 0 } else { self.against + 1 };
-        let needed = if passes { traits.rise } else { traits.fall };
-        if self.against >= needed {
-            (self.up, self.against) = (passes, 0);
+    fn check(&mut self, passes: bool, params: &BalancerParams) {
+        self.contrary_checks = if passes == self.up { 0 } else { self.contrary_checks + 1 };
+        let needed = if passes { params.rise } else { params.fall };
+        if self.contrary_checks >= needed {
+            (self.up, self.contrary_checks) = (passes, 0);
         }
     }
 
-    fn seen(&self, now: Instant, traits: &Traits) -> Seen {
+    fn observation(&self, now: Instant, params: &BalancerParams) -> Seen {
         let state = match (self.maintained_until, self.up && self.agent_up) {
             (Some(_), _) => "MAINT",
             (None, true) => "UP",
             (None, false) => "DOWN",
         };
-        let weighting = match now < traits.unweighted_until {
+        let weighting = match now < params.unweighted_until {
             true => Weighting::Ignored { algorithm: "leastconn".to_owned() },
             false => Weighting::Exact(self.weight),
         };
-        let (sends, sticky) = (self.sends(), traits.sticky && self.is_up());
+        let (sends, sticky) = (self.gets_traffic(), params.sticky && self.is_up());
         Seen {
             sends,
             sticky,
             fails_check: !self.up,
             weighting,
             sessions: self.sessions,
-            requests: traits.load.as_ref().map(|_| self.requests),
-            routes: traits
+            requests: params.load.as_ref().map(|_| self.requests),
+            routes: params
                 .load
                 .as_ref()
                 .filter(|load| load.routes > 0)
@@ -180,14 +180,20 @@ impl Server {
     }
 }
 
-impl Balancer {
-    pub(crate) fn new(traits: Traits) -> Self {
-        Self { traits, ticks: 0, servers: BTreeMap::new(), lanes: BTreeMap::new(), reload: None }
+impl SimulatedBalancer {
+    pub(crate) fn new(params: BalancerParams) -> Self {
+        Self {
+            params,
+            ticks: 0,
+            servers: BTreeMap::new(),
+            upstreams: BTreeMap::new(),
+            reload: None,
+        }
     }
 
     fn tick(&mut self, now: Instant, hosts: &mut [SimulatedHost]) {
         self.ticks += 1;
-        if self.traits.is_steered {
+        if self.params.is_steered {
             self.steer(hosts);
         }
         for (host, machine) in (0..).zip(hosts) {
@@ -207,10 +213,11 @@ impl Balancer {
             }
             return;
         }
-        let runs = |machine: &SimulatedHost| machine.daemon.is_some() && machine.stopped.is_none();
+        let runs =
+            |machine: &SimulatedHost| machine.daemon.is_some() && machine.suspended.is_none();
         if self.reload.is_some()
-            || !self.ticks.is_multiple_of(LOOK_TICKS)
-            || !runs(&hosts[self.traits.host])
+            || !self.ticks.is_multiple_of(POLL_TICKS)
+            || !runs(&hosts[self.params.host])
         {
             return;
         }
@@ -218,24 +225,27 @@ impl Balancer {
             let machine = &hosts[host];
             let instance =
                 machine.instance(if machine.shares_socket() { machine.service.slot } else { slot });
-            let answer = match instance.answer {
+            let answer = match instance.agent_response {
                 _ if !runs(machine) => AgentCheckResponse::Unknown(AgentCheckState::Unreachable),
-                AgentAnswer::Nothing => AgentCheckResponse::Unknown(AgentCheckState::Works),
-                AgentAnswer::Up => AgentCheckResponse::Up(instance.weight),
-                AgentAnswer::Drain => AgentCheckResponse::Up(Weight(0)),
-                AgentAnswer::Down | AgentAnswer::Idle => AgentCheckResponse::Down,
+                AgentResponse::Nothing => AgentCheckResponse::Unknown(AgentCheckState::Works),
+                AgentResponse::Up => AgentCheckResponse::Up(instance.weight),
+                AgentResponse::Drain => AgentCheckResponse::Up(Weight(0)),
+                AgentResponse::Down | AgentResponse::Idle => AgentCheckResponse::Down,
             };
             let accepts =
                 instance.listens() || (machine.shares_socket() && machine.spare.listens());
-            self.lanes
+            self.upstreams
                 .entry((host, slot))
                 .or_insert_with(|| UpstreamState::new(slot))
                 .observe(&answer, accepts);
         }
-        let wanted = weights(self.lanes.iter().map(|(key, lane)| (*key, lane)));
-        if self.servers.iter().any(|(key, it)| it.agent_up.then_some(&it.weight) != wanted.get(key))
+        let desired = weights(self.upstreams.iter().map(|(key, lane)| (*key, lane)));
+        if self
+            .servers
+            .iter()
+            .any(|(key, server)| server.agent_up.then_some(&server.weight) != desired.get(key))
         {
-            self.reload = Some((self.ticks + 1 + self.traits.rng.below(6), wanted));
+            self.reload = Some((self.ticks + 1 + self.params.rng.below(6), desired));
         }
     }
 
@@ -245,25 +255,25 @@ impl Balancer {
         (host, slot): (Host, Slot),
         machine: &mut SimulatedHost,
     ) {
-        let asks = !self.traits.is_steered;
-        let fresh = || Server { agent_up: asks, up: true, ..Server::default() };
+        let asks = !self.params.is_steered;
+        let fresh = || BackendState { agent_up: asks, up: true, ..BackendState::default() };
         let server = self.servers.entry((host, slot)).or_insert_with(fresh);
         server.maintained_until = server.maintained_until.filter(|until| *until > now);
-        let answers = machine.daemon.is_some() && machine.stopped.is_none();
+        let answers = machine.daemon.is_some() && machine.suspended.is_none();
         let spare_answers =
             machine.shares_socket() && machine.spare.is_ready() && !machine.spare.is_hidden;
         let instance =
             machine.instance_mut(if machine.shares_socket() { machine.service.slot } else { slot });
-        if asks && answers && self.ticks.is_multiple_of(self.traits.agent_ticks) {
-            server.receive(instance);
+        if asks && answers && self.ticks.is_multiple_of(self.params.agent_ticks) {
+            server.apply_agent_response(instance);
         }
-        if asks && self.ticks.is_multiple_of(self.traits.check_ticks) {
-            let connects = self.traits.load.is_some() && instance.listens();
-            server.check(instance.is_ready() || spare_answers || connects, &self.traits);
+        if asks && self.ticks.is_multiple_of(self.params.check_ticks) {
+            let connects = self.params.load.is_some() && instance.listens();
+            server.check(instance.is_ready() || spare_answers || connects, &self.params);
         }
-        if server.sends() {
-            server.sessions = self.traits.rng.below(3) as u32;
-            instance.sent_to();
+        if server.gets_traffic() {
+            server.sessions = self.params.rng.below(3) as u32;
+            instance.record_traffic();
         } else {
             server.sessions = server.sessions.saturating_sub(1);
         }
@@ -271,9 +281,9 @@ impl Balancer {
     }
 
     fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
-        let named = |((host, slot), server): (&(Host, Slot), &Server)| {
+        let named = |((host, slot), server): (&(Host, Slot), &BackendState)| {
             hosts.get(*host).map(|machine| {
-                (slot.with_name(&machine.config.name), server.seen(now, &self.traits))
+                (slot.with_name(&machine.config.name), server.observation(now, &self.params))
             })
         };
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect_map())
@@ -282,12 +292,15 @@ impl Balancer {
     /// Chooses the server for the next request.
     fn choose(&mut self) -> Option<(Host, Slot)> {
         let mut all = 0;
-        for server in self.servers.values_mut().filter(|it| it.sends()) {
+        for server in self.servers.values_mut().filter(|it| it.gets_traffic()) {
             server.credit += i64::from(server.weight.0);
             all += i64::from(server.weight.0);
         }
-        let (chosen, server) =
-            self.servers.iter_mut().filter(|(_, it)| it.sends()).max_by_key(|(_, it)| it.credit)?;
+        let (chosen, server) = self
+            .servers
+            .iter_mut()
+            .filter(|(_, it)| it.gets_traffic())
+            .max_by_key(|(_, it)| it.credit)?;
         server.credit -= all;
         Some(*chosen)
     }
@@ -299,12 +312,15 @@ impl Balancer {
 
     /// Returns the instances to which the balancer sends.
     pub(super) fn targets(&self) -> impl Iterator<Item = (Host, Slot)> {
-        self.servers.iter().filter(|(_, server)| server.sends()).map(|(instance, _)| *instance)
+        self.servers
+            .iter()
+            .filter(|(_, server)| server.gets_traffic())
+            .map(|(instance, _)| *instance)
     }
 
     /// Returns whether the balancer sends any request to a server.
     pub(crate) fn reaches(&self, server: (Host, Slot)) -> bool {
-        self.servers.get(&server).is_some_and(|it| it.is_reached(&self.traits))
+        self.servers.get(&server).is_some_and(|it| it.is_reached(&self.params))
     }
 
     /// Puts a server into maintenance, if the balancer knows it.
@@ -317,32 +333,40 @@ impl Balancer {
 
 impl World {
     /// Advances the balancer by one tick, and passes a reading to the daemon if one is due.
-    pub(crate) fn balance(&mut self) {
+    pub(crate) fn tick_balancer(&mut self) {
         self.send_requests();
-        crate::invariants::dead_balancer::follow(self);
+        crate::invariants::dead_balancer::track_outage(self);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.tick(self.now, &mut self.hosts);
         for ((host, slot), server) in &balancer.servers {
-            let is_reached = server.is_reached(&balancer.traits);
-            self.judge.balanced(self.now, (*host, *slot), is_reached.then_some(server.weight));
+            let is_reached = server.is_reached(&balancer.params);
+            self.checker.record_balancer_weight(
+                self.now,
+                (*host, *slot),
+                is_reached.then_some(server.weight),
+            );
             // nginx is lost with its machine, and nobody follows its last weights.
-            if is_reached && !(balancer.traits.is_steered && self.hosts[balancer.traits.host].lost)
+            if is_reached && !(balancer.params.is_steered && self.hosts[balancer.params.host].lost)
             {
-                self.judge.reached(&self.hosts[*host], *host, *slot);
+                self.checker.check_traffic_target(&self.hosts[*host], *host, *slot);
             }
-            if server.sends() && server.weight < Weight::FULL {
-                self.tally.happened("canary");
+            if server.gets_traffic() && server.weight < Weight::FULL {
+                self.tally.record("canary");
             }
         }
-        if self.now < balancer.traits.unweighted_until {
-            self.judge.ignores_weights();
+        if self.now < balancer.params.unweighted_until {
+            self.checker.check_no_canary();
         }
-        let host = balancer.traits.host;
-        let looks = balancer.ticks.is_multiple_of(LOOK_TICKS) && balancer.reload.is_none();
-        let status = (looks && self.hosts[host].stopped.is_none())
+        let host = balancer.params.host;
+        let is_poll_due = balancer.ticks.is_multiple_of(POLL_TICKS) && balancer.reload.is_none();
+        let status = (is_poll_due && self.hosts[host].suspended.is_none())
             .then(|| balancer.status(self.now, &self.hosts));
-        balancer.servers.values_mut().filter(|_| looks).for_each(|server| server.routes.clear());
-        self.after(TICK, Event::Balancer);
+        balancer
+            .servers
+            .values_mut()
+            .filter(|_| is_poll_due)
+            .for_each(|server| server.routes.clear());
+        self.schedule_in(TICK, Event::BalancerTick);
         if let Some(status) = status {
             self.announce_site(host);
             self.feed(host, Input::Balancer(group(), status));
@@ -352,16 +376,16 @@ impl World {
     /// Sends the requests of one tick.
     fn send_requests(&mut self) {
         if self.load().is_some_and(|load| load.is_late) {
-            self.around.has_been_alone |= self.only_errs();
+            self.conditions.failing_release_had_all_traffic |= self.serves_only_failing_release();
         }
         let Some(balancer) = &mut self.balancer else { return };
-        let Some(load) = balancer.traits.load.clone() else { return };
+        let Some(load) = balancer.params.load.clone() else { return };
         for _ in 0..load.rate {
-            if !balancer.traits.rng.chance(TICK.as_millis() as u64, 1_000) {
+            if !balancer.params.rng.chance(TICK.as_millis() as u64, 1_000) {
                 continue;
             }
             let Some((host, slot)) = balancer.choose() else {
-                self.judge.users.note(self.now, Served::Failed);
+                self.checker.users.record(self.now, RequestResult::Failed);
                 continue;
             };
             let machine = &self.hosts[host];
@@ -371,17 +395,17 @@ impl World {
                 .filter(|it| machine.shares_socket() && !it.is_hidden)
                 .min_by_key(|it| !it.is_ready());
             let service = shared.unwrap_or(machine.instance(slot));
-            let route = if load.routes > 0 { balancer.traits.rng.below(load.routes) } else { 0 };
+            let route = if load.routes > 0 { balancer.params.rng.below(load.routes) } else { 0 };
             let served = load.serve(
                 self.now,
                 (host, service, route),
-                (self.around, &self.catalog),
-                &mut balancer.traits.rng,
+                (self.conditions, &self.catalog),
+                &mut balancer.params.rng,
             );
-            self.judge.users.note(self.now, served);
-            let refused = u64::from(served == Served::FailedByRelease && load.refuses);
-            let failed = u64::from(served != Served::Well) - refused;
-            let count = match served == Served::FailedByRelease && load.hangs {
+            self.checker.users.record(self.now, served);
+            let refused = u64::from(served == RequestResult::FailedByRelease && load.refuses);
+            let failed = u64::from(served != RequestResult::Succeeded) - refused;
+            let count = match served == RequestResult::FailedByRelease && load.hangs {
                 true => Details { unanswered: 1, ..Details::default() }.into(),
                 false => RequestCount { refused, ..RequestCount::new(1 - failed, failed) },
             };
@@ -402,7 +426,7 @@ impl World {
     }
 
     /// Puts a server into maintenance. Returns whether a balancer knows it.
-    pub(crate) fn maintain(&mut self, host: Host, wait: Duration) -> bool {
+    pub(crate) fn start_balancer_maintenance(&mut self, host: Host, wait: Duration) -> bool {
         let until = self.now.after(wait);
         self.balancer.as_mut().is_some_and(|balancer| balancer.maintain(host, until))
     }

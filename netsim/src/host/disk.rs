@@ -46,21 +46,21 @@ impl Disk {
     }
 
     /// Stores a journal before the first start, as if a daemon had already run.
-    pub(crate) fn begin(&mut self, group: GroupName, journal: DiskValue) {
+    pub(crate) fn preload_journal(&mut self, group: GroupName, journal: DiskValue) {
         self.durable.insert(DiskKey::Journal(group), journal);
     }
 
     /// Stores further data before the first start.
-    pub(crate) fn extend(&mut self, kept: BTreeMap<DiskKey, DiskValue>) {
-        self.durable.extend(kept);
+    pub(crate) fn preload(&mut self, entries: BTreeMap<DiskKey, DiskValue>) {
+        self.durable.extend(entries);
     }
 
-    pub(crate) fn copy(&self) -> Self {
+    pub(crate) fn durable_copy(&self) -> Self {
         Self { durable: self.durable.clone(), pending: VecDeque::new() }
     }
 
     /// Returns the durable state of the voter.
-    pub(crate) fn kept(&self) -> DurableVoterState {
+    pub(crate) fn voter_state(&self) -> DurableVoterState {
         DurableVoterState::read(&self.durable)
     }
 

@@ -16,20 +16,20 @@ use baton_rollout::follow::{
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::simulated_host::Asker;
+use crate::host::simulated_host::Requester;
 use crate::run::mesh::{group, name};
 
 /// Person in whose name followers deploy.
 pub(crate) const FOLLOWER: &str = "follower";
 
 /// Longest time between two checks, beyond the shortest pause.
-const CHECK_WITHIN: Duration = Duration::from_secs(4);
+const CHECK_JITTER_MAX: Duration = Duration::from_secs(4);
 
 /// Longest time of a build. Two followers often build the same push at the same time.
-const BUILD_WITHIN: Duration = Duration::from_secs(6);
+const BUILD_DURATION_MAX: Duration = Duration::from_secs(6);
 
 /// Longest time in which a release is packed.
-const PACKED_WITHIN: Duration = Duration::from_secs(1);
+const PACK_DURATION_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct FollowerProcess {
     /// Number of this start. Events of earlier ones are ignored.
@@ -45,22 +45,22 @@ struct Deployment {
     began: Instant,
     /// Release that was chosen at the start.
     supply: ReleaseChoice,
-    stage: Stage,
+    stage: DeploymentStage,
 }
 
 #[derive(Clone, Copy)]
-enum Stage {
+enum DeploymentStage {
     Building,
     Packing(Sequence),
     Registering(ReleaseId),
-    Ordering,
+    RequestingRollout,
 }
 
 impl World {
     /// Starts the follower of a host after `wait`, in place of the present one.
     pub(crate) fn start_follower(&mut self, host: Host, wait: Duration) {
         let run = self.followers.get(&host).map_or(0, |last| last.run + 1);
-        let first = self.source.has_first_group().then(|| name("staging"));
+        let first = self.source.has_predecessor().then(|| name("staging"));
         let follower = Follower::new(group(), first);
         self.followers.insert(host, FollowerProcess { run, follower, deployment: None });
         self.wake_follower_after(wait, host);
@@ -77,7 +77,7 @@ impl World {
 
     fn wake_follower_after(&mut self, delay: Duration, host: Host) {
         let Some(run) = self.followers.get(&host).map(|it| it.run) else { return };
-        self.after(
+        self.schedule_in(
             delay,
             Event::Follower { host, run, answer: Box::new(Ok(OperationResponse::Done)) },
         );
@@ -88,20 +88,22 @@ impl World {
         &mut self,
         host: Host,
         run: u64,
-        answer: Result<OperationResponse, OperationError>,
+        response: Result<OperationResponse, OperationError>,
     ) {
         let Some(process) = self.followers.get_mut(&host).filter(|it| it.run == run) else {
             return;
         };
         let Some(deployment) = process.deployment.take() else { return self.check_source(host) };
-        match (deployment.stage, answer) {
+        match (deployment.stage, response) {
             (_, Err(failure)) => self.deployment_failed(host, deployment, failure),
-            (Stage::Building, Ok(_)) => self.pack_build(host, deployment),
-            (Stage::Packing(sequence), Ok(_)) => self.register_build(host, deployment, sequence),
-            (Stage::Registering(release), Ok(_)) => {
-                self.order_rollout(host, deployment, release, RolloutDirection::Once)
+            (DeploymentStage::Building, Ok(_)) => self.pack_build(host, deployment),
+            (DeploymentStage::Packing(sequence), Ok(_)) => {
+                self.register_build(host, deployment, sequence)
             }
-            (Stage::Ordering, Ok(_)) => {
+            (DeploymentStage::Registering(release), Ok(_)) => {
+                self.request_rollout(host, deployment, release, RolloutDirection::Once)
+            }
+            (DeploymentStage::RequestingRollout, Ok(_)) => {
                 self.end_attempt(host, deployment.attempt, AttemptOutcome::UnderWay)
             }
         }
@@ -110,29 +112,29 @@ impl World {
     /// Returns the state of the log, if the daemon of `host` answers.
     fn cluster_at(&self, host: Host) -> Option<&ClusterState> {
         let machine = &self.hosts[host];
-        machine.daemon.as_ref().filter(|_| machine.stopped.is_none()).map(Node::cluster)
+        machine.daemon.as_ref().filter(|_| machine.suspended.is_none()).map(Node::cluster)
     }
 
     fn check_source(&mut self, host: Host) {
         let Some(past) = self.cluster_at(host).and_then(past_rollouts) else {
-            return self.check_again(host);
+            return self.schedule_source_check(host);
         };
-        let (mut facts, local) = (FollowFacts::new(past), self.hosts[host].local(self.now));
+        let (mut facts, local) = (FollowFacts::new(past), self.hosts[host].local_time(self.now));
         while let Some(process) = self.followers.get_mut(&host) {
             match process.follower.next(local, &facts) {
                 FollowStep::AwaitRollout { .. } => {
                     return self.wake_follower_after(CHECK_INTERVAL_MIN, host);
                 }
-                FollowStep::Conclude(report) => self.note_report(host, report),
-                FollowStep::Report(report) => self.note_report(host, Some(report)),
+                FollowStep::Conclude(report) => self.trace_report(host, report),
+                FollowStep::Report(report) => self.trace_report(host, Some(report)),
                 FollowStep::ReadSource => match self.source.latest(self.now) {
                     Some(target) => facts.latest = Some(target),
-                    None => return self.check_again(host),
+                    None => return self.schedule_source_check(host),
                 },
                 FollowStep::ReadPredecessor(_) => {
-                    facts.past_of_predecessor = Some(self.source.past_of_first(self.now))
+                    facts.past_of_predecessor = Some(self.source.predecessor_rollouts(self.now))
                 }
-                FollowStep::Wait { .. } => return self.check_again(host),
+                FollowStep::Wait { .. } => return self.schedule_source_check(host),
                 FollowStep::Deploy(target) => {
                     let attempt = process.follower.begin_attempt(target, &facts);
                     return self.begin_deployment(host, attempt, local);
@@ -141,8 +143,8 @@ impl World {
         }
     }
 
-    fn check_again(&mut self, host: Host) {
-        let pause = CHECK_INTERVAL_MIN + self.within(CHECK_WITHIN);
+    fn schedule_source_check(&mut self, host: Host) {
+        let pause = CHECK_INTERVAL_MIN + self.random_up_to(CHECK_JITTER_MAX);
         self.wake_follower_after(pause, host);
     }
 
@@ -151,11 +153,11 @@ impl World {
         let supply =
             attempt.choose_release(&self.cluster_at(host).map(releases).unwrap_or_default());
         let least = self.source.push_of(attempt.target().commit()).map(|it| it.builds_for);
-        let deployment = Deployment { attempt, began, supply, stage: Stage::Building };
+        let deployment = Deployment { attempt, began, supply, stage: DeploymentStage::Building };
         if let ReleaseChoice::Known(release, direction) = deployment.supply {
-            return self.order_rollout(host, deployment, release, direction);
+            return self.request_rollout(host, deployment, release, direction);
         }
-        let time = least.unwrap_or_default() + self.within(BUILD_WITHIN);
+        let time = least.unwrap_or_default() + self.random_up_to(BUILD_DURATION_MAX);
         self.work_for(time, host, deployment);
     }
 
@@ -168,12 +170,12 @@ impl World {
 
     /// Numbers the release as a daemon does: before it packs, and by the releases that it knows.
     fn pack_build(&mut self, host: Host, deployment: Deployment) {
-        let Some(cluster) = self.cluster_at(host) else { return self.check_again(host) };
+        let Some(cluster) = self.cluster_at(host) else { return self.schedule_source_check(host) };
         let highest = cluster.releases().values().map(|it| it.header.sequence).max();
         let least =
             self.source.push_of(deployment.attempt.target().commit()).map(|it| it.packs_for);
-        let time = least.unwrap_or_default() + self.within(PACKED_WITHIN);
-        let stage = Stage::Packing(highest.unwrap_or_default().next());
+        let time = least.unwrap_or_default() + self.random_up_to(PACK_DURATION_MAX);
+        let stage = DeploymentStage::Packing(highest.unwrap_or_default().next());
         self.work_for(time, host, Deployment { stage, ..deployment });
     }
 
@@ -184,25 +186,30 @@ impl World {
             return self.deployment_failed(host, deployment, failure);
         };
         if self.cluster_at(host).is_none() {
-            return self.check_again(host);
+            return self.schedule_source_check(host);
         }
         // Each build is a release of its own, so only its version tells the log that two builds are of one push.
         let version = match &deployment.supply {
             ReleaseChoice::New(Some(version)) => {
-                self.tally.happened("push built again");
+                self.tally.record("push built again");
                 version.clone()
             }
             _ => name(commit),
         };
         let number = self.catalog.len() as u64 + 1;
-        let made =
+        let built =
             self.mesh.build(number, commit, (version, sequence), behavior, &mut self.rng.fork());
-        let (stage, header) = (Stage::Registering(made.signed.id()), made.signed.clone());
-        self.seed(host, made);
-        self.ask_daemon(host, Deployment { stage, ..deployment }, Operation::Register { header });
+        let (stage, header) =
+            (DeploymentStage::Registering(built.signed.id()), built.signed.clone());
+        self.seed(host, built);
+        self.send_follower_request(
+            host,
+            Deployment { stage, ..deployment },
+            Operation::Register { header },
+        );
     }
 
-    fn order_rollout(
+    fn request_rollout(
         &mut self,
         host: Host,
         deployment: Deployment,
@@ -219,51 +226,55 @@ impl World {
             skips_guard: false,
             allow_downtime: false,
         };
-        self.ask_daemon(host, Deployment { stage: Stage::Ordering, ..deployment }, operation);
+        self.send_follower_request(
+            host,
+            Deployment { stage: DeploymentStage::RequestingRollout, ..deployment },
+            operation,
+        );
     }
 
-    fn ask_daemon(&mut self, host: Host, deployment: Deployment, operation: Operation) {
+    fn send_follower_request(&mut self, host: Host, deployment: Deployment, operation: Operation) {
         if self.cluster_at(host).is_none() {
-            return self.check_again(host);
+            return self.schedule_source_check(host);
         }
         let Some(process) = self.followers.get_mut(&host) else { return };
         process.deployment = Some(deployment);
         let run = process.run;
-        self.request(host, operation, Asker::Follower { run });
+        self.request(host, operation, Requester::Follower { run });
     }
 
     fn deployment_failed(&mut self, host: Host, deployment: Deployment, failure: OperationError) {
         let Deployment { attempt, began, supply, .. } = deployment;
-        let Some(cluster) = self.cluster_at(host) else { return self.check_again(host) };
+        let Some(cluster) = self.cluster_at(host) else { return self.schedule_source_check(host) };
         let last = cluster.groups().get(&group()).and_then(|it| it.last_rollout());
         let is_overtaken =
             attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(cluster));
         let outcome = match failure {
             _ if is_overtaken => {
-                self.tally.happened("follower overtaken");
+                self.tally.record("follower overtaken");
                 AttemptOutcome::UnderWay
             }
             OperationError::Refused(reason) => {
-                self.tally.happened("push refused");
+                self.tally.record("push refused");
                 AttemptOutcome::Refused {
                     reason,
-                    took: self.hosts[host].local(self.now).since(began),
+                    took: self.hosts[host].local_time(self.now).since(began),
                 }
             }
-            _ => return self.check_again(host),
+            _ => return self.schedule_source_check(host),
         };
         self.end_attempt(host, attempt, outcome);
     }
 
     fn end_attempt(&mut self, host: Host, attempt: Attempt, outcome: AttemptOutcome) {
-        let local = self.hosts[host].local(self.now);
+        let local = self.hosts[host].local_time(self.now);
         let Some(process) = self.followers.get_mut(&host) else { return };
         let report = process.follower.end_attempt(local, attempt, outcome);
-        self.note_report(host, report);
-        self.check_again(host);
+        self.trace_report(host, report);
+        self.schedule_source_check(host);
     }
 
-    fn note_report(&mut self, host: Host, report: Option<TargetReport>) {
+    fn trace_report(&mut self, host: Host, report: Option<TargetReport>) {
         if let Some(TargetReport { target, verdict, description: why }) = report {
             self.note(&format!("host {host} follower: {target}: {verdict:?}: {why}"));
         }

@@ -12,13 +12,13 @@ use crate::host::store::ReleaseBehavior;
 use crate::run::mesh::group;
 
 /// Longest time that most measurements take.
-const MEASURE_MAX: Duration = Duration::from_secs(3);
+const USUAL_DURATION_MAX: Duration = Duration::from_secs(3);
 
 /// Longest time that any takes: longer than a stage needs to begin anew with more servers.
-const SLOW_MAX: Duration = Duration::from_secs(60);
+const SLOW_DURATION_MAX: Duration = Duration::from_secs(60);
 
 /// Longest time without metrics. It is longer than a rollout waits for a result.
-const GONE_MAX: Duration = Duration::from_secs(40);
+const METRICS_OUTAGE_MAX: Duration = Duration::from_secs(40);
 
 /// Measurement in progress on a host.
 #[derive(Clone, Debug)]
@@ -31,45 +31,46 @@ pub(crate) struct MeasurementInProgress {
 
 impl World {
     /// Begins a measurement for the daemon of `host`.
-    pub(crate) fn measure(&mut self, host: Host, measurement: GateMeasurement) {
+    pub(crate) fn start_measurement(&mut self, host: Host, measurement: GateMeasurement) {
         let (daemon_run, begun) = (self.hosts[host].daemon_run, self.now);
         let is_slow = self.rng.chance(1, 10);
-        let length = self.within(if is_slow { SLOW_MAX } else { MEASURE_MAX });
+        let length =
+            self.random_up_to(if is_slow { SLOW_DURATION_MAX } else { USUAL_DURATION_MAX });
         let progress = MeasurementInProgress { host, daemon_run, measurement, begun };
-        self.after(length, Event::Measured(Box::new(progress)));
+        self.schedule_in(length, Event::Measured(Box::new(progress)));
     }
 
     /// Ends a measurement, unless its daemon has ended.
-    pub(crate) fn measured(&mut self, progress: MeasurementInProgress) {
+    pub(crate) fn finish_measurement(&mut self, progress: MeasurementInProgress) {
         let MeasurementInProgress { host, daemon_run, measurement, begun } = progress;
         if self.hosts[host].daemon_run != daemon_run || self.hosts[host].daemon.is_none() {
             return;
         }
-        if self.now >= self.metrics_from && self.rng.chance(1, 60) {
-            self.metrics_from = self.now.after(self.within(GONE_MAX));
+        if self.now >= self.metrics_missing_until && self.rng.chance(1, 60) {
+            self.metrics_missing_until = self.now.after(self.random_up_to(METRICS_OUTAGE_MAX));
         }
-        let result = self.result_of(&measurement);
+        let result = self.gate_result(&measurement);
         self.note(&format!("host {host} measures {measurement:?}: {result}"));
         if matches!(result, GateResult::Passed { .. }) {
-            self.judge.gate_passes(measurement.stage, begun);
+            self.checker.record_gate_passed(measurement.stage, begun);
         }
         self.feed(host, Input::Measured(measurement, result));
     }
 
-    fn result_of(&mut self, measurement: &GateMeasurement) -> GateResult {
-        if self.now < self.metrics_from {
-            self.tally.happened("gate without data");
+    fn gate_result(&mut self, measurement: &GateMeasurement) -> GateResult {
+        if self.now < self.metrics_missing_until {
+            self.tally.record("gate without data");
             return GateResult::Inconclusive { reason: "no data".to_owned() };
         }
-        let rollouts = self.judge.newest().groups().get(&group()).map(|it| it.rollouts.iter());
+        let rollouts = self.checker.newest().groups().get(&group()).map(|it| it.rollouts.iter());
         let mut rollouts = rollouts.into_iter().flatten();
         let release = rollouts.find(|it| it.id == measurement.stage.rollout).map(|it| it.release);
-        let made = release.and_then(|release| self.catalog.get(&release));
-        if made.is_some_and(|made| made.behavior == ReleaseBehavior::Errs) {
-            self.tally.happened("gate failed");
+        let built = release.and_then(|release| self.catalog.get(&release));
+        if built.is_some_and(|built| built.behavior == ReleaseBehavior::Errs) {
+            self.tally.record("gate failed");
             return GateResult::Failed { finding: "7 % errors".to_owned() };
         }
-        self.tally.happened("gate passed");
+        self.tally.record("gate passed");
         GateResult::Passed { finding: "no errors".to_owned() }
     }
 }

@@ -12,17 +12,18 @@ use crate::engine::world::World;
 use crate::run::mesh::group;
 
 /// Longest time that most hooks take.
-const HOOK_MAX: Duration = Duration::from_secs(1);
+const USUAL_DURATION_MAX: Duration = Duration::from_secs(1);
 
 /// Longest time that any takes: longer than a drain or a proof of readiness.
-const SLOW_MAX: Duration = Duration::from_secs(12);
+const SLOW_DURATION_MAX: Duration = Duration::from_secs(12);
 
 impl World {
     /// Starts a hook for the daemon of `host`.
     pub(crate) fn run_hook(&mut self, host: Host, slot: Slot, hook: TrafficHook) {
         let is_slow = self.rng.chance(1, 10);
-        let length = self.within(if is_slow { SLOW_MAX } else { HOOK_MAX });
-        self.after(
+        let length =
+            self.random_up_to(if is_slow { SLOW_DURATION_MAX } else { USUAL_DURATION_MAX });
+        self.schedule_in(
             length,
             Event::HookEnded { host, slot, daemon_run: self.hosts[host].daemon_run, hook },
         );
@@ -40,7 +41,7 @@ impl World {
             return;
         }
         let result = if self.rng.chance(1, 20) {
-            self.tally.happened("hook failed");
+            self.tally.record("hook failed");
             Err("exit code 1".to_owned())
         } else {
             self.hosts[host].instance_mut(slot).last_hook = Some(hook);

@@ -10,17 +10,17 @@ use baton_rollout::cluster::task::TaskOutcome;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::faults::triggered_actions::Moment;
+use crate::faults::triggered_actions::TriggerEvent;
 
 /// Longest time that a usual run takes.
-const USUAL_MAX: Duration = Duration::from_secs(12);
+const USUAL_DURATION_MAX: Duration = Duration::from_secs(12);
 
 /// Longest time until the runtime has found out about a run.
-const FOUND_WITHIN: Duration = Duration::from_millis(200);
+const LOOKUP_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Last run that a host has started.
 #[derive(Clone, Debug)]
-pub(crate) struct HostRun {
+pub(crate) struct HostJobRun {
     pub(crate) id: RunId,
     pub(crate) release: ReleaseId,
     /// Result; `None` while the job runs.
@@ -29,46 +29,53 @@ pub(crate) struct HostRun {
 
 impl World {
     /// Carries out an action of the daemon of `host`. One run in four takes as long as it may.
-    pub(crate) fn job_action(&mut self, host: Host, action: JobAction) {
+    pub(crate) fn apply_job_action(&mut self, host: Host, action: JobAction) {
         self.note(&format!("host {host} job {action:?}"));
         match action {
             JobAction::Start(id, release) => {
-                self.tally.happened("job started");
-                self.judge.job_starts(&self.hosts, host, &id);
-                self.hosts[host].run = Some(HostRun { id: id.clone(), release, outcome: None });
+                self.tally.record("job started");
+                self.checker.check_job_start(&self.hosts, host, &id);
+                self.hosts[host].job_run =
+                    Some(HostJobRun { id: id.clone(), release, outcome: None });
                 let timeout = self.mesh.job_timeout.unwrap_or_default();
-                let length = if self.rng.chance(1, 4) { timeout } else { self.within(USUAL_MAX) };
-                self.after(length.min(timeout), Event::JobEnds { host, id });
-                self.spring(Moment::JobStarted(host));
+                let length = if self.rng.chance(1, 4) {
+                    timeout
+                } else {
+                    self.random_up_to(USUAL_DURATION_MAX)
+                };
+                self.schedule_in(length.min(timeout), Event::JobEnds { host, id });
+                self.fire_triggers(TriggerEvent::JobStarted(host));
             }
             JobAction::Find(id, _) => {
-                self.tally.happened("job looked for after a restart");
-                let delay = self.within(FOUND_WITHIN);
-                self.after(delay, Event::JobFound { host, id });
+                self.tally.record("job looked for after a restart");
+                let delay = self.random_up_to(LOOKUP_DELAY_MAX);
+                self.schedule_in(delay, Event::JobFound { host, id });
             }
         }
     }
 
     /// Ends a run, unless its machine went down. One in six fails.
-    pub(crate) fn job_ends(&mut self, host: Host, id: RunId) {
+    pub(crate) fn finish_job(&mut self, host: Host, id: RunId) {
         let outcome = match self.rng.chance(1, 6) {
             true => TaskOutcome::Failed { reason: "exit code 1".to_owned() },
             false => TaskOutcome::Succeeded,
         };
-        let Some(run) = self.hosts[host].run.as_mut().filter(|run| run.id == id) else { return };
+        let Some(run) = self.hosts[host].job_run.as_mut().filter(|run| run.id == id) else {
+            return;
+        };
         run.outcome = Some(outcome.clone());
-        self.judge.job_ends(&self.hosts[host], host);
+        self.checker.record_job_end(&self.hosts[host], host);
         self.note(&format!("host {host} job at {:?} has {outcome}", id.due));
         self.feed(host, Input::JobEnded(id, outcome));
     }
 
     /// Tells the daemon how a run has ended, unless the job still runs.
-    pub(crate) fn job_found(&mut self, host: Host, id: RunId) {
-        let outcome = match self.hosts[host].run.as_ref().filter(|run| run.id == id) {
-            Some(HostRun { outcome: None, .. }) => return,
-            Some(HostRun { outcome: Some(outcome), .. }) => outcome.clone(),
+    pub(crate) fn report_found_job(&mut self, host: Host, id: RunId) {
+        let outcome = match self.hosts[host].job_run.as_ref().filter(|run| run.id == id) {
+            Some(HostJobRun { outcome: None, .. }) => return,
+            Some(HostJobRun { outcome: Some(outcome), .. }) => outcome.clone(),
             None => {
-                self.tally.happened("job interrupted");
+                self.tally.record("job interrupted");
                 TaskOutcome::Unknown { reason: "its server went down".to_owned() }
             }
         };

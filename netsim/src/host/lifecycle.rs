@@ -12,27 +12,27 @@ use baton_rollout::agent::warm_up::WarmUp;
 use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::Slot;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::timed_effects::TimedEffect;
-use crate::host::service::{AgentAnswer, Process, Service};
-use crate::host::service_steps::PROBE_EVERY;
+use crate::host::service::{AgentResponse, ProcessState, ServiceInstance};
+use crate::host::service_steps::PROBE_INTERVAL;
 use crate::host::shared_socket::SocketStart;
-use crate::host::simulated_host::{Asker, SimulatedHost};
-use crate::run::mesh::{Voters, address, group, mesh_name, name, site};
+use crate::host::simulated_host::{Requester, SimulatedHost};
+use crate::run::mesh::{TokenVoters, address, group, mesh_name, name, site};
 
 /// Maximum number of inputs that wait for a suspended daemon: more than the kernel's queues hold.
-const WAITING_MAX: usize = 100_000;
+const QUEUED_INPUTS_MAX: usize = 100_000;
 
 /// Time within which peers notice that a daemon is dead.
-const CUT_WITHIN: Duration = Duration::from_millis(200);
+const DISCONNECT_DELAY_MAX: Duration = Duration::from_millis(200);
 
 impl World {
     /// Starts a daemon. The founder's first start founds the mesh.
     pub(crate) fn start(&mut self, host: Host) {
-        let there = self.hosts[host].effects.is_over(TimedEffect::Down, self.now);
-        if !there || self.hosts[host].daemon.is_some() || self.hosts[host].lost {
+        let may_start = self.hosts[host].effects.is_over(TimedEffect::Down, self.now);
+        if !may_start || self.hosts[host].daemon.is_some() || self.hosts[host].lost {
             return;
         }
         let (seed, wall) = (self.rng.next_u64(), self.wall_clock(host));
@@ -44,13 +44,13 @@ impl World {
         }
         let shares_socket = machine.shares_socket();
         for instance in [&mut machine.service, &mut machine.spare] {
-            (instance.answer, instance.weight) = (AgentAnswer::Nothing, Weight::FULL);
+            (instance.agent_response, instance.weight) = (AgentResponse::Nothing, Weight::FULL);
             (instance.warm_up, instance.socket_start) = (WarmUp::default(), SocketStart::Answering);
             if shares_socket && instance.is_hidden {
-                instance.process = Process::None; // a daemon stops an instance that it finds on the private socket
+                instance.process = ProcessState::None; // a daemon stops an instance that it finds on the private socket
             }
         }
-        let (config, local) = (machine.config.clone(), machine.local(self.now));
+        let (config, local) = (machine.config.clone(), machine.local_time(self.now));
         let disk = machine.disk.contents();
         let daemon = match state {
             Some(state) => Node::start_with_state(config, local, wall, disk, state),
@@ -61,19 +61,20 @@ impl World {
         };
         match daemon {
             Ok(daemon) => {
-                (machine.offer, machine.daemon) = (daemon.process_settings(&group()), Some(daemon))
+                (machine.process_settings, machine.daemon) =
+                    (daemon.process_settings(&group()), Some(daemon))
             }
-            Err(error) if self.judge.is_too_old(machine) => {
+            Err(error) if self.checker.is_too_old(machine) => {
                 return self.note(&format!("host {host} is too old for its disk: {error}"));
             }
-            Err(error) => return self.judge.fail(&format!("host {host} cannot start: {error}")),
+            Err(error) => return self.checker.fail(&format!("host {host} cannot start: {error}")),
         }
         self.note(&format!("host {host} starts"));
-        self.judge.found(self.now, &self.hosts, host);
+        self.checker.on_daemon_start(self.now, &self.hosts, host);
         let daemon_run = self.hosts[host].daemon_run;
-        let found = self.hosts[host].store.found(&self.catalog);
+        let found = self.hosts[host].store.found_event(&self.catalog);
         self.feed(host, Input::Store(found));
-        let delay = self.within(Duration::from_millis(100));
+        let delay = self.random_up_to(Duration::from_millis(100));
         for slot in self.hosts[host].slots() {
             let revision = self.hosts[host].instance(slot).settings.id;
             if revision.0 != 0 {
@@ -82,16 +83,22 @@ impl World {
                     Input::Service(slot.with_name(&group()), ServiceEvent::StartedWith(revision)),
                 );
             }
-            let event = self.hosts[host].instance(slot).found();
-            self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
+            let event = self.hosts[host].instance(slot).found_event();
+            self.schedule_in(
+                delay,
+                Event::Daemon(host, DaemonEvent::Service { daemon_run, slot, event }),
+            );
         }
         if self.hosts[host].config.groups.contains_key(&site()) {
-            self.tell_of_site(host, ServiceEvent::Found { running: self.hosts[host].site });
+            self.report_site_event(host, ServiceEvent::Found { running: self.hosts[host].site });
         }
         // A daemon probes the service that it has found at once; the answer takes some time.
-        let probe = self.within(PROBE_EVERY);
-        self.after(delay + probe, Event::Probe { host, daemon_run });
-        self.after(Duration::from_secs(1), Event::News(host, News::Clock { daemon_run }));
+        let probe = self.random_up_to(PROBE_INTERVAL);
+        self.schedule_in(delay + probe, Event::Probe { host, daemon_run });
+        self.schedule_in(
+            Duration::from_secs(1),
+            Event::Daemon(host, DaemonEvent::Clock { daemon_run }),
+        );
         self.feed(host, Input::Timeout);
     }
 
@@ -103,28 +110,31 @@ impl World {
         let machine = &mut self.hosts[host];
         machine.daemon = None;
         machine.daemon_run += 1;
-        self.judge.silent(self.now, host);
+        self.checker.record_unreachable(self.now, host);
         machine.wake_at = None;
         machine.disk.crash(&mut self.rng);
         machine.store.crash(&mut self.rng);
         machine.synced_until = Instant::ZERO;
-        machine.stopped = None;
+        machine.suspended = None;
         machine.shutdown = None;
         machine.effects.end(TimedEffect::Suspended);
         let requests = core::mem::take(&mut machine.requests);
         for asked in requests.into_values() {
-            match asked.asker {
-                Asker::Operator { tries } => self.again(host, asked.operation, tries),
-                Asker::Follower { run } => {
+            match asked.requester {
+                Requester::Operator { tries } => self.retry_request(host, asked.operation, tries),
+                Requester::Follower { run } => {
                     let answer = Err(OperationError::NoQuorum("the daemon has ended".to_owned()));
-                    self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });
+                    self.schedule_at(
+                        self.now,
+                        Event::Follower { host, run, answer: Box::new(answer) },
+                    );
                 }
             }
         }
         for other in self.net.peers_of(host) {
             if let Some(conn) = self.net.between(host, other) {
-                let delay = self.within(CUT_WITHIN);
-                self.after(delay, Event::Cut { conn });
+                let delay = self.random_up_to(DISCONNECT_DELAY_MAX);
+                self.schedule_in(delay, Event::Cut { conn });
             }
         }
     }
@@ -138,28 +148,29 @@ impl World {
     }
 
     /// Returns a random host that holds a permit.
-    pub(crate) fn holder(&mut self) -> Option<Host> {
-        let holders = self.judge.newest().permits().values().map(|permit| permit.node);
-        let holders: Vec<_> = holders.filter_map(|node| self.names.get(&node).copied()).collect();
+    pub(crate) fn random_holder(&mut self) -> Option<Host> {
+        let holders = self.checker.newest().permits().values().map(|permit| permit.node);
+        let holders: Vec<_> =
+            holders.filter_map(|node| self.host_by_node.get(&node).copied()).collect();
         self.rng.pick(&holders).copied()
     }
 
     /// Cuts the power of several machines at once, with daemons and services.
     pub(crate) fn power_cut(&mut self, hosts: &[Host], wait: Duration) -> bool {
-        let mut felt = false;
+        let mut had_effect = false;
         for host in hosts {
-            let down = self.within(wait);
-            felt |= self.power_off(*host, down);
+            let down = self.random_up_to(wait);
+            had_effect |= self.power_off(*host, down);
         }
-        felt
+        had_effect
     }
 
     /// Takes a machine down with its daemon, service and tasks, and boots it after `wait`.
     pub(crate) fn power_off(&mut self, host: Host, wait: Duration) -> bool {
-        let died = self.instances_die(host);
+        let died = self.kill_all_instances(host);
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
-        self.hosts[host].run = None;
+        self.hosts[host].job_run = None;
         self.hosts[host].once = Default::default();
         self.crash_follower(host, wait);
         self.crash_for(host, wait) || died
@@ -169,7 +180,7 @@ impl World {
         if self.hosts[host].lost || self.is_needed_for_quorum(host) {
             return false;
         }
-        self.take_away(host);
+        self.destroy_machine(host);
         true
     }
 
@@ -178,10 +189,10 @@ impl World {
         if self.hosts[host].lost || self.is_needed_for_quorum(host) {
             return false;
         }
-        self.take_away(host);
-        let back = self.now.after(wait.max(2 * CUT_WITHIN));
+        self.destroy_machine(host);
+        let back = self.now.after(wait.max(2 * DISCONNECT_DELAY_MAX));
         let back = self.hosts[host].effects.extend(TimedEffect::Down, back);
-        self.at(back, Event::Reborn { host });
+        self.schedule_at(back, Event::RejoinAsNewNode { host });
         true
     }
 
@@ -189,42 +200,43 @@ impl World {
     /// members has a sole voter.
     fn is_needed_for_quorum(&self, host: Host) -> bool {
         let stays = |node: &&NodeId| {
-            self.names.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].lost)
+            self.host_by_node.get(*node).is_some_and(|it| *it != host && !self.hosts[*it].lost)
         };
-        let voters = self.judge.newest().voters();
+        let voters = self.checker.newest().voters();
         let mut sets = [&voters.voters, &voters.outgoing].into_iter().filter(|it| !it.is_empty());
         sets.any(|voters| voters.values().filter(stays).count() * 2 <= voters.len())
     }
 
-    fn take_away(&mut self, host: Host) {
+    fn destroy_machine(&mut self, host: Host) {
         self.crash(host);
-        self.instances_die(host);
+        self.kill_all_instances(host);
         let machine = &mut self.hosts[host];
         machine.lost = true;
         machine.tasks.clear();
-        machine.run = None;
+        machine.job_run = None;
         machine.once = Default::default();
-        self.touched.extend(machine.store.sealed());
-        self.gone.insert(machine.config.node, machine.config.name.clone());
+        self.damaged_releases.extend(machine.store.sealed());
+        self.lost_nodes.insert(machine.config.node, machine.config.name.clone());
     }
 
-    fn voters(&self) -> Voters {
-        let newest = self.judge.newest();
-        let hosts = newest.voters().all().filter_map(|(_, it)| Some((it, *self.names.get(&it)?)));
-        Voters { as_of: newest.applied(), hosts: hosts.collect_map() }
+    fn voters(&self) -> TokenVoters {
+        let newest = self.checker.newest();
+        let hosts =
+            newest.voters().all().filter_map(|(_, it)| Some((it, *self.host_by_node.get(&it)?)));
+        TokenVoters { as_of: newest.applied(), hosts: hosts.collect_map() }
     }
 
     /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh otherwise.
-    pub(crate) fn give_new_token(&mut self, host: Host) {
+    pub(crate) fn renew_token_if_stranded(&mut self, host: Host) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let (config, cluster) = (&self.hosts[host].config, daemon.cluster());
         let known = match config.voters.are_newer_than(cluster.applied()) {
             true => config.voters.nodes.clone(),
             false => cluster.voters().all().map(|(_, node)| node).collect(),
         };
-        let members = self.judge.newest().members();
+        let members = self.checker.newest().members();
         let exists = |node: &NodeId| {
-            let host = self.names.get(node).filter(|_| members.contains_key(node));
+            let host = self.host_by_node.get(node).filter(|_| members.contains_key(node));
             host.is_some_and(|it| !self.hosts[*it].lost)
         };
         let voters = self.voters();
@@ -237,7 +249,7 @@ impl World {
         self.crash_for(host, Duration::from_secs(1));
     }
 
-    pub(crate) fn reborn(&mut self, host: Host) {
+    pub(crate) fn rejoin_as_new_node(&mut self, host: Host) {
         let voters = self.voters();
         let mut config = self.mesh.config(host, &voters, &self.shape, &mut self.rng);
         // A new token has the addresses that the voters have now.
@@ -246,18 +258,18 @@ impl World {
         config.bootstrap.extend(new);
         let old = &mut self.hosts[host];
         config.addresses.clone_from(&old.config.addresses);
-        self.names.remove(&old.config.node);
+        self.host_by_node.remove(&old.config.node);
         (config.level, config.upgraded_at) = (old.config.level, old.config.upgraded_at);
         config.name = name(&format!("{}-{}", config.name, old.daemon_run));
-        self.names.insert(config.node, host);
-        let mut machine = SimulatedHost::new(config, old.offset);
+        self.host_by_node.insert(config.node, host);
+        let mut machine = SimulatedHost::new(config, old.clock_offset);
         (machine.drift_ppm, machine.wall_ahead, machine.daemon_run) =
             (old.drift_ppm, old.wall_ahead, old.daemon_run + 1);
-        let after = old.service.number.max(old.spare.number) + 1;
-        [machine.service, machine.spare] = Slot::BOTH.map(|slot| Service::new(slot, after));
-        (machine.requested, machine.installed_at) = (old.requested, old.installed_at);
+        let after = old.service.process_number.max(old.spare.process_number) + 1;
+        [machine.service, machine.spare] = Slot::BOTH.map(|slot| ServiceInstance::new(slot, after));
+        (machine.request_count, machine.installed_at) = (old.request_count, old.installed_at);
         *old = machine;
-        self.judge.reborn(host);
+        self.checker.forget_host(host);
         self.note(&format!("host {host} is a new node"));
         self.start(host);
     }
@@ -268,14 +280,14 @@ impl World {
         if self.hosts[host].daemon.is_none() || self.hosts[host].shutdown.is_some() {
             return false;
         }
-        self.judge.silent(self.now, host);
-        self.hosts[host].stopped.get_or_insert_default();
+        self.checker.record_unreachable(self.now, host);
+        self.hosts[host].suspended.get_or_insert_default();
         self.start_effect(host, TimedEffect::Suspended, wait);
         true
     }
 
-    pub(crate) fn go_on(&mut self, host: Host) {
-        let Some(waiting) = self.hosts[host].stopped.take() else { return };
+    pub(crate) fn resume(&mut self, host: Host) {
+        let Some(waiting) = self.hosts[host].suspended.take() else { return };
         self.note(&format!("host {host} goes on"));
         for input in waiting {
             self.feed(host, input);
@@ -284,9 +296,9 @@ impl World {
     }
 
     /// Queues the input if the daemon is suspended. Returns whether it is.
-    pub(crate) fn waits(&mut self, host: Host, input: &Input) -> bool {
-        let Some(waiting) = &mut self.hosts[host].stopped else { return false };
-        if waiting.len() < WAITING_MAX {
+    pub(crate) fn queue_if_suspended(&mut self, host: Host, input: &Input) -> bool {
+        let Some(waiting) = &mut self.hosts[host].suspended else { return false };
+        if waiting.len() < QUEUED_INPUTS_MAX {
             waiting.push_back(input.clone());
         }
         true
@@ -296,21 +308,22 @@ impl World {
     pub(crate) fn sleep(&mut self, host: Host, by: Duration) -> bool {
         let machine = &mut self.hosts[host];
         let lives = machine.daemon.is_some();
-        machine.offset += u64::try_from(by.as_micros()).unwrap_or_default();
+        machine.clock_offset += u64::try_from(by.as_micros()).unwrap_or_default();
         machine.wake_at = None;
-        self.judge.slept(self.now, machine, host, by);
+        self.checker.record_sleep(self.now, machine, host, by);
         self.feed(host, Input::Timeout);
         lives
     }
 
     /// Lets the name in `bootstrap` lead to another member if its server is gone, as the record of an auto-scaling group does.
-    pub(crate) fn keep_name_alive(&mut self) {
+    pub(crate) fn repoint_bootstrap_name(&mut self) {
         let name = address(self.hosts.len() - 1);
         let is_alive = |host: &Host| {
             let machine = &self.hosts[*host];
-            let admitted = |it: &Node| it.cluster().members().contains_key(&machine.config.node);
+            let admitted =
+                |daemon: &Node| daemon.cluster().members().contains_key(&machine.config.node);
             machine.daemon.as_ref().is_some_and(admitted)
-                && self.judge.newest().members().contains_key(&machine.config.node)
+                && self.checker.newest().members().contains_key(&machine.config.node)
         };
         if !self.addresses.get(&name).is_some_and(is_alive)
             && let Some(host) = (0..self.hosts.len()).rfind(is_alive)
@@ -332,7 +345,8 @@ impl World {
         }
         let old = self.hosts[host].config.addresses.clone();
         let new = address(self.hosts.len() + self.rng.below(1 << 23) as usize);
-        let is_name = |it: &NodeAddress| self.shape.is_witness(host) && *it == address(host);
+        let is_name =
+            |candidate: &NodeAddress| self.shape.is_witness(host) && *candidate == address(host);
         for gone in old.iter().filter(|it| !is_name(it)) {
             self.addresses.remove(gone);
         }
@@ -340,7 +354,7 @@ impl World {
         self.hosts[host].config.addresses = vec![new.clone()];
         for other in self.net.peers_of(host) {
             if let Some(conn) = self.net.between(host, other) {
-                self.after(Duration::ZERO, Event::Cut { conn });
+                self.schedule_in(Duration::ZERO, Event::Cut { conn });
             }
         }
         self.feed(host, Input::Addresses(vec![new]));

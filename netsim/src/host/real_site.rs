@@ -7,16 +7,16 @@ use baton_protocol::node::Input;
 use baton_rollout::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
 use baton_rollout::agent::visit::{BalancerSite, VisitResponse, VisitResult};
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::balancer::Balancer;
+use crate::host::balancer::SimulatedBalancer;
 use crate::host::store::ReleaseBehavior;
-use crate::host::users::Breaks;
+use crate::host::users::BrokenPart;
 use crate::run::mesh::group;
 
 /// Longest time of a visit.
-const VISIT_WITHIN: Duration = Duration::from_millis(600);
+const VISIT_DURATION_MAX: Duration = Duration::from_millis(600);
 
 impl World {
     /// Tells the daemon beside the balancer of the site, unless it knows.
@@ -31,47 +31,54 @@ impl World {
     }
 
     /// Whether users get a release that errs, and no other.
-    pub(crate) fn only_errs(&self) -> bool {
-        let mut targets = self.balancer.iter().flat_map(Balancer::targets).peekable();
+    pub(crate) fn serves_only_failing_release(&self) -> bool {
+        let mut targets = self.balancer.iter().flat_map(SimulatedBalancer::targets).peekable();
         targets.peek().is_some()
             && targets.all(|(host, slot)| self.behavior(host, slot) == Some(ReleaseBehavior::Errs))
     }
 
     /// Asks one instance of each release for the front page.
-    pub(crate) fn visit_real_site(&mut self, visitor: Host, order: &SiteVisitRequest) {
+    pub(crate) fn visit_real_site(&mut self, visitor: Host, request: &SiteVisitRequest) {
         let new = self
-            .judge
+            .checker
             .newest()
             .groups()
             .get(&group())
             .and_then(|group| group.active())
             .map(|rollout| rollout.release);
         let can_break = self.load().is_some_and(|load| {
-            load.breaks == Breaks::RealSite && (self.around.has_been_alone || !load.is_late)
+            load.breaks == BrokenPart::RealSite
+                && (self.conditions.failing_release_had_all_traffic || !load.is_late)
         });
-        let tours = self.balancer.iter().flat_map(Balancer::targets).filter_map(|(host, slot)| {
-            let machine = &self.hosts[host];
-            let slot = if machine.shares_socket() { machine.service.slot } else { slot };
-            let side = if Some(machine.instance(slot).release()?) == new {
-                ServingRelease::New
-            } else {
-                ServingRelease::Old
-            };
-            let is_broken = can_break
-                && (self.now < self.around.burst.1
-                    || self.behavior(host, slot) == Some(ReleaseBehavior::Errs));
-            let answer = if is_broken { VisitResponse::Loop } else { self.front_page(host, slot) };
-            order
-                .sides
-                .contains_key(&side)
-                .then(|| (side, VisitResult::from_front_page("/", answer)))
-        });
+        let tours =
+            self.balancer.iter().flat_map(SimulatedBalancer::targets).filter_map(|(host, slot)| {
+                let machine = &self.hosts[host];
+                let slot = if machine.shares_socket() { machine.service.slot } else { slot };
+                let side = if Some(machine.instance(slot).release()?) == new {
+                    ServingRelease::New
+                } else {
+                    ServingRelease::Old
+                };
+                let is_broken = can_break
+                    && (self.now < self.conditions.burst.1
+                        || self.behavior(host, slot) == Some(ReleaseBehavior::Errs));
+                let answer =
+                    if is_broken { VisitResponse::Loop } else { self.front_page(host, slot) };
+                request
+                    .sides
+                    .contains_key(&side)
+                    .then(|| (side, VisitResult::from_front_page("/", answer)))
+            });
         let visit = Box::new(SiteVisitResult {
-            id: order.id,
+            id: request.id,
             tours: tours.collect_map().into_iter().collect(),
             ..SiteVisitResult::default()
         });
-        let (delay, daemon_run) = (self.within(VISIT_WITHIN), self.hosts[visitor].daemon_run);
-        self.after(delay, Event::News(visitor, News::SiteVisited { daemon_run, visit }));
+        let (delay, daemon_run) =
+            (self.random_up_to(VISIT_DURATION_MAX), self.hosts[visitor].daemon_run);
+        self.schedule_in(
+            delay,
+            Event::Daemon(visitor, DaemonEvent::SiteVisited { daemon_run, visit }),
+        );
     }
 }

@@ -11,12 +11,12 @@ use baton_rollout::agent::warm_up::WarmUp;
 use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::Slot;
 
-use crate::engine::event::Step;
+use crate::engine::event::ProcessStep;
 use crate::host::shared_socket::SocketStart;
 
 /// Process of a service. It survives its daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Process {
+pub(crate) enum ProcessState {
     None,
     Starting(ReleaseId),
     Running {
@@ -29,7 +29,7 @@ pub(crate) enum Process {
 
 /// Answer of the agent to a balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AgentAnswer {
+pub(crate) enum AgentResponse {
     /// The daemon has not answered since it started.
     Nothing,
     Up,
@@ -41,7 +41,7 @@ pub(crate) enum AgentAnswer {
 
 /// Owner of the port of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
+pub(crate) enum PortOwner {
     Own,
     /// Another program will have the port when the next process starts.
     Coveted,
@@ -51,24 +51,24 @@ pub(crate) enum Port {
 
 /// Real state of the service in one slot.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct ServiceInstance {
     pub(crate) slot: Slot,
     /// Whether the process was started as a spare, and no user was meant to reach it since.
     pub(crate) is_hidden: bool,
     /// Whether the process ends because its slot is emptied.
     retires: bool,
-    pub(crate) process: Process,
+    pub(crate) process: ProcessState,
     /// Number of the current process. Steps of earlier ones are ignored.
-    pub(crate) number: u64,
+    pub(crate) process_number: u64,
     /// Whether the agent has told the balancer to send nothing.
     pub(crate) drained: bool,
     /// Whether the agent took the service down, until it serves again.
-    pub(crate) taken: bool,
+    pub(crate) taken_down: bool,
     /// Whether the agent has stopped the process, so that it alone brings the service back.
     stopped: bool,
     /// Whether no balancer has sent to the service since it was taken down or started.
-    pub(crate) unseen: bool,
-    pub(crate) answer: AgentAnswer,
+    pub(crate) awaits_traffic: bool,
+    pub(crate) agent_response: AgentResponse,
     /// Weight that the agent names when it asks for traffic.
     pub(crate) weight: Weight,
     /// Hook that has succeeded last.
@@ -85,7 +85,7 @@ pub(crate) struct Service {
     pub(crate) warm_up: WarmUp,
     /// Real progress of that start.
     pub(crate) socket_start: SocketStart,
-    pub(crate) port: Port,
+    pub(crate) port: PortOwner,
     /// Belief of the daemon about the port.
     port_check: PortCheck,
     /// Settings with which the process was last started.
@@ -94,12 +94,12 @@ pub(crate) struct Service {
 
 /// Consequence of an action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Follow {
+pub(crate) enum FollowUp {
     Nothing,
     /// The process takes this step some time later.
-    Later(Step),
+    Later(ProcessStep),
     /// The runtime answers at once.
-    Answer(ServiceEvent),
+    Report(ServiceEvent),
     /// The runtime copies the static files of this release.
     Assets(ReleaseId),
     /// The daemon runs this hook.
@@ -108,20 +108,20 @@ pub(crate) enum Follow {
     Visit(u64),
 }
 
-impl Service {
+impl ServiceInstance {
     /// Returns an empty slot. Its processes have numbers above `after`, and other ones than those of the other slot.
     pub(crate) fn new(slot: Slot, after: u64) -> Self {
         Self {
             slot,
             is_hidden: false,
             retires: false,
-            process: Process::None,
-            number: after + slot.pick([0, 1 << 32]),
+            process: ProcessState::None,
+            process_number: after + slot.pick([0, 1 << 32]),
             drained: false,
-            taken: false,
+            taken_down: false,
             stopped: false,
-            unseen: false,
-            answer: AgentAnswer::Nothing,
+            awaits_traffic: false,
+            agent_response: AgentResponse::Nothing,
             weight: Weight::FULL,
             last_hook: None,
             has_stream: false,
@@ -131,7 +131,7 @@ impl Service {
             starts: 0,
             warm_up: WarmUp::default(),
             socket_start: SocketStart::default(),
-            port: Port::Own,
+            port: PortOwner::Own,
             port_check: PortCheck::default(),
             settings: Arc::default(),
         }
@@ -144,28 +144,30 @@ impl Service {
 
     /// Returns whether a drain has ended, so that the balancer is told to send nobody.
     pub(crate) fn is_out(&self) -> bool {
-        self.drained && self.answer == AgentAnswer::Down
+        self.drained && self.agent_response == AgentResponse::Down
     }
 
     /// Returns whether a health check succeeds.
     pub(crate) fn is_ready(&self) -> bool {
-        matches!(self.process, Process::Running { ready: true, .. })
+        matches!(self.process, ProcessState::Running { ready: true, .. })
     }
 
     /// Returns whether the process has been ready, and still accepts connections.
     pub(crate) fn listens(&self) -> bool {
-        self.was_ready && matches!(self.process, Process::Running { .. })
+        self.was_ready && matches!(self.process, ProcessState::Running { .. })
     }
 
     /// Records that a balancer sends to the service.
-    pub(crate) fn sent_to(&mut self) {
-        self.unseen &= !self.serves();
+    pub(crate) fn record_traffic(&mut self) {
+        self.awaits_traffic &= !self.serves();
     }
 
     /// Returns the number of connections that never end by themselves.
     pub(crate) fn streams(&self) -> u32 {
         u32::from(
-            self.has_stream && self.has_served && matches!(self.process, Process::Running { .. }),
+            self.has_stream
+                && self.has_served
+                && matches!(self.process, ProcessState::Running { .. }),
         )
     }
 
@@ -175,7 +177,7 @@ impl Service {
 
     /// Returns whether the action takes away a service that serves, or may.
     pub(crate) fn is_disruptive(&self, action: &ServiceAction) -> bool {
-        let alive = !matches!(self.process, Process::None);
+        let alive = !matches!(self.process, ProcessState::None);
         alive
             && matches!(
                 action,
@@ -184,7 +186,7 @@ impl Service {
     }
 
     /// Carries out an action of the agent.
-    pub(crate) fn act(&mut self, action: &ServiceAction) -> Follow {
+    pub(crate) fn act(&mut self, action: &ServiceAction) -> FollowUp {
         let served = self.serves();
         if *action == ServiceAction::Retire {
             self.warm_up.retired();
@@ -194,29 +196,30 @@ impl Service {
             ServiceAction::Start { release } | ServiceAction::Prepare { release } => {
                 self.is_hidden = matches!(action, ServiceAction::Prepare { .. });
                 (self.retires, self.has_served, self.was_ready) = (false, false, false);
-                self.port = if self.port == Port::Coveted { Port::Taken } else { Port::Own };
+                self.port =
+                    if self.port == PortOwner::Coveted { PortOwner::Taken } else { PortOwner::Own };
                 self.port_check = PortCheck::Required;
-                self.number += 1;
+                self.process_number += 1;
                 self.starts += 1;
-                self.unseen = true;
-                self.process = Process::Starting(*release);
-                Follow::Later(Step::Started)
+                self.awaits_traffic = true;
+                self.process = ProcessState::Starting(*release);
+                FollowUp::Later(ProcessStep::Started)
             }
-            ServiceAction::ShareAssets { new, .. } => Follow::Assets(*new),
+            ServiceAction::ShareAssets { new, .. } => FollowUp::Assets(*new),
             ServiceAction::Stop | ServiceAction::Retire => match self.process {
-                Process::None if *action == ServiceAction::Retire => {
-                    Follow::Answer(ServiceEvent::Retired)
+                ProcessState::None if *action == ServiceAction::Retire => {
+                    FollowUp::Report(ServiceEvent::Retired)
                 }
-                Process::None => {
-                    Follow::Answer(ServiceEvent::Exited { reason: "there was none".to_owned() })
+                ProcessState::None => {
+                    FollowUp::Report(ServiceEvent::Exited { reason: "there was none".to_owned() })
                 }
-                Process::Starting(release)
-                | Process::Ending(release)
-                | Process::Running { release, .. } => {
-                    self.process = Process::Ending(release);
+                ProcessState::Starting(release)
+                | ProcessState::Ending(release)
+                | ProcessState::Running { release, .. } => {
+                    self.process = ProcessState::Ending(release);
                     self.stopped = true;
                     self.retires = *action == ServiceAction::Retire;
-                    Follow::Later(Step::Ended)
+                    FollowUp::Later(ProcessStep::Ended)
                 }
             },
             ServiceAction::Balance(balance) => {
@@ -228,80 +231,85 @@ impl Service {
                 );
                 self.is_hidden &= *balance != BalancerInstruction::Up;
                 // What is still wrong with the service is not the agent's doing.
-                self.taken &= self.drained || self.stopped;
-                self.unseen |= self.drained;
-                self.answer = match balance {
-                    BalancerInstruction::Up => AgentAnswer::Up,
-                    BalancerInstruction::Drain => AgentAnswer::Drain,
-                    BalancerInstruction::Idle => AgentAnswer::Idle,
+                self.taken_down &= self.drained || self.stopped;
+                self.awaits_traffic |= self.drained;
+                self.agent_response = match balance {
+                    BalancerInstruction::Up => AgentResponse::Up,
+                    BalancerInstruction::Drain => AgentResponse::Drain,
+                    BalancerInstruction::Idle => AgentResponse::Idle,
                     BalancerInstruction::Out | BalancerInstruction::Down { .. } => {
-                        AgentAnswer::Down
+                        AgentResponse::Down
                     }
                 };
-                Follow::Nothing
+                FollowUp::Nothing
             }
-            ServiceAction::Visit(order) => Follow::Visit(order.number),
-            ServiceAction::RunHook(hook) => Follow::Hook(*hook),
-            ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => Follow::Nothing,
+            ServiceAction::Visit(order) => FollowUp::Visit(order.number),
+            ServiceAction::RunHook(hook) => FollowUp::Hook(*hook),
+            ServiceAction::SetActive(_) | ServiceAction::CopyAhead { .. } => FollowUp::Nothing,
             ServiceAction::SetWeight(weight) => {
                 self.weight = *weight;
-                Follow::Nothing
+                FollowUp::Nothing
             }
             ServiceAction::WatchConnections(on) => {
                 self.watched = *on;
-                if *on { Follow::Later(Step::Drained) } else { Follow::Nothing }
+                if *on { FollowUp::Later(ProcessStep::Drained) } else { FollowUp::Nothing }
             }
         };
         if served && !self.serves() {
-            self.taken = true;
+            self.taken_down = true;
         }
-        self.settle();
+        self.update_flags();
         follow
     }
 
-    fn settle(&mut self) {
+    fn update_flags(&mut self) {
         self.was_ready |= self.is_ready();
         if self.serves() {
-            (self.taken, self.stopped) = (false, false);
+            (self.taken_down, self.stopped) = (false, false);
             self.has_served |= !self.is_hidden;
         }
     }
 
     /// Applies a step of the process. Returns what its runtime sees, if anything.
-    pub(crate) fn step(&mut self, step: Step) -> Option<ServiceEvent> {
+    pub(crate) fn step(&mut self, step: ProcessStep) -> Option<ServiceEvent> {
         let seen = match (step, self.process) {
-            (Step::Started, Process::Starting(release)) => {
-                self.process = Process::Running { release, ready: false };
+            (ProcessStep::Started, ProcessState::Starting(release)) => {
+                self.process = ProcessState::Running { release, ready: false };
                 Some(ServiceEvent::Started { release })
             }
-            (Step::Ready, Process::Running { release, .. }) if self.port != Port::Taken => {
-                self.process = Process::Running { release, ready: true };
+            (ProcessStep::Ready, ProcessState::Running { release, .. })
+                if self.port != PortOwner::Taken =>
+            {
+                self.process = ProcessState::Running { release, ready: true };
                 if self.socket_start == SocketStart::Warming {
                     self.socket_start = SocketStart::Answering;
                 }
                 None
             }
-            (Step::Unready, Process::Running { release, .. }) => {
-                self.process = Process::Running { release, ready: false };
+            (ProcessStep::Unready, ProcessState::Running { release, .. }) => {
+                self.process = ProcessState::Running { release, ready: false };
                 None
             }
-            (Step::Ended, Process::Ending(_)) => self.end("asked to"),
-            (Step::Dies, Process::Running { .. } | Process::Starting(_) | Process::Ending(_)) => {
-                self.end("by itself")
+            (ProcessStep::Ended, ProcessState::Ending(_)) => self.end("asked to"),
+            (
+                ProcessStep::Dies,
+                ProcessState::Running { .. } | ProcessState::Starting(_) | ProcessState::Ending(_),
+            ) => self.end("by itself"),
+            (ProcessStep::Drained, _) if self.watched => {
+                Some(ServiceEvent::Connections(Connections {
+                    open: self.streams(),
+                    newest: None,
+                    last_request: None,
+                }))
             }
-            (Step::Drained, _) if self.watched => Some(ServiceEvent::Connections(Connections {
-                open: self.streams(),
-                newest: None,
-                last_request: None,
-            })),
             _ => None,
         };
-        self.settle();
+        self.update_flags();
         seen
     }
 
     fn end(&mut self, reason: &str) -> Option<ServiceEvent> {
-        self.process = Process::None;
+        self.process = ProcessState::None;
         Some(if self.retires {
             ServiceEvent::Retired
         } else {
@@ -311,17 +319,19 @@ impl Service {
 
     /// Returns the result of a probe, or `None` if nothing runs.
     pub(crate) fn probe(&mut self) -> Option<ServiceEvent> {
-        let is_taken = self.port == Port::Taken;
+        let is_taken = self.port == PortOwner::Taken;
         match self.process {
-            Process::Running { ready, .. } if ready || is_taken => {
+            ProcessState::Running { ready, .. } if ready || is_taken => {
                 let other = is_taken.then_some(ForeignProcess::Hidden);
                 let listener = Listener { address: ([0, 0, 0, 0], 80).into(), other };
                 Some(ServiceEvent::Probed(match self.port_check.evaluate(&[listener], None) {
                     PortCheckResult::Passed | PortCheckResult::Warned(_) => Ok(()),
-                    PortCheckResult::Failed(why) => Err(why.into()),
+                    PortCheckResult::Failed(reason) => Err(reason.into()),
                 }))
             }
-            Process::Running { .. } => Some(ServiceEvent::Probed(Err("503".to_owned().into()))),
+            ProcessState::Running { .. } => {
+                Some(ServiceEvent::Probed(Err("503".to_owned().into())))
+            }
             _ => None,
         }
     }
@@ -329,15 +339,15 @@ impl Service {
     /// Returns the release of the process, if there is one.
     pub(crate) fn release(&self) -> Option<ReleaseId> {
         match self.process {
-            Process::None => None,
-            Process::Starting(release)
-            | Process::Ending(release)
-            | Process::Running { release, .. } => Some(release),
+            ProcessState::None => None,
+            ProcessState::Starting(release)
+            | ProcessState::Ending(release)
+            | ProcessState::Running { release, .. } => Some(release),
         }
     }
 
     /// Returns what a starting daemon finds.
-    pub(crate) fn found(&self) -> ServiceEvent {
+    pub(crate) fn found_event(&self) -> ServiceEvent {
         ServiceEvent::Found { running: self.release() }
     }
 }

@@ -10,7 +10,7 @@ use baton_base::time::Instant;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::slot::Slot;
 
-use crate::host::service::Process;
+use crate::host::service::ProcessState;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Progress of the instance in one slot toward the shared socket.
@@ -60,7 +60,7 @@ impl SimulatedHost {
         let is_shutting_down = self.shutdown.is_some();
         let instance = self.instance_mut(slot);
         let result = match (instance.socket_start, instance.process) {
-            (SocketStart::Warming, Process::Running { .. }) if other_accepts => {
+            (SocketStart::Warming, ProcessState::Running { .. }) if other_accepts => {
                 ServiceEvent::Probed(Ok(()))
             }
             _ => instance.probe()?,

@@ -15,12 +15,12 @@ use baton_rollout::slot::Slot;
 
 use crate::engine::event::{self, Event, Host};
 use crate::engine::world::World;
-use crate::host::service::{AgentAnswer, Process};
-use crate::invariants::shutdown::Stop;
+use crate::host::service::{AgentResponse, ProcessState};
+use crate::invariants::shutdown::ShutdownStop;
 use crate::run::mesh::{DRAIN_TIMEOUT, group};
 
 /// Longest time that a hook takes: some take longer than a shutdown allows.
-const HOOK_MAX: Duration = Duration::from_secs(15);
+const HOOK_DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// Shutdown that is under way.
 pub(crate) struct Shutdown {
@@ -29,10 +29,10 @@ pub(crate) struct Shutdown {
     /// Time from the end of the shutdown to the next boot.
     off_for: Duration,
     /// Instances that still run.
-    instances: BTreeMap<Slot, Instance>,
+    instances: BTreeMap<Slot, DrainingInstance>,
 }
 
-struct Instance {
+struct DrainingInstance {
     drain: ShutdownDrain,
     /// Time at which the slowest request is answered.
     busy_until: Instant,
@@ -42,7 +42,7 @@ impl World {
     /// Begins to shut a machine down, which boots again `off_for` after the end. Returns whether its daemon hears of it.
     pub(crate) fn shut_down(&mut self, host: Host, off_for: Duration) -> bool {
         let machine = &self.hosts[host];
-        if machine.daemon.is_none() || machine.stopped.is_some() || machine.shutdown.is_some() {
+        if machine.daemon.is_none() || machine.suspended.is_some() || machine.shutdown.is_some() {
             return false;
         }
         let mut instances = BTreeMap::new();
@@ -58,8 +58,8 @@ impl World {
         true
     }
 
-    fn instance_to_drain(&mut self, host: Host, slot: Slot) -> Option<Instance> {
-        let (Process::Starting(release) | Process::Running { release, .. }) =
+    fn instance_to_drain(&mut self, host: Host, slot: Slot) -> Option<DrainingInstance> {
+        let (ProcessState::Starting(release) | ProcessState::Running { release, .. }) =
             self.hosts[host].instance(slot).process
         else {
             return None;
@@ -68,7 +68,7 @@ impl World {
         let drain = ShutdownDrain::new(settings, self.balancer.is_some());
         // Most instances have no slow request: the wait for it would hide a stop that comes too early for the balancer.
         let slowest = if self.rng.chance(1, 3) { DRAIN_TIMEOUT * 2 } else { Duration::ZERO };
-        Some(Instance { drain, busy_until: self.now.after(self.within(slowest)) })
+        Some(DrainingInstance { drain, busy_until: self.now.after(self.random_up_to(slowest)) })
     }
 
     /// Ends the present step of an instance, unless its daemon has ended since.
@@ -80,7 +80,7 @@ impl World {
         input: Input,
     ) {
         let machine = &mut self.hosts[host];
-        let local = machine.local(self.now);
+        let local = machine.local_time(self.now);
         let shutdown = machine.shutdown.as_mut().filter(|_| machine.daemon_run == daemon_run);
         let Some(instance) = shutdown.and_then(|it| it.instances.get_mut(&slot)) else { return };
         if let Some(overdue) = instance.drain.handle(local, input) {
@@ -102,7 +102,11 @@ impl World {
                 (Duration::ZERO, Input::Withdrawn)
             }
             ShutdownStep::RunHook { timeout: within } => {
-                let takes = self.within(if self.shape.hooks { HOOK_MAX } else { Duration::ZERO });
+                let takes = self.random_up_to(if self.shape.hooks {
+                    HOOK_DURATION_MAX
+                } else {
+                    Duration::ZERO
+                });
                 if takes < within { (takes, Input::HookEnded) } else { (within, Input::Timeout) }
             }
             ShutdownStep::Wait(time) => (time, Input::Timeout),
@@ -113,8 +117,8 @@ impl World {
         };
         let machine = &self.hosts[host];
         let (end, daemon_run) =
-            (machine.global(machine.local(self.now).after(takes)), machine.daemon_run);
-        self.at(end, Event::ShutdownStep { host, slot, daemon_run, input });
+            (machine.virtual_time(machine.local_time(self.now).after(takes)), machine.daemon_run);
+        self.schedule_at(end, Event::ShutdownStep { host, slot, daemon_run, input });
     }
 
     fn withdraw(&mut self, host: Host, slot: Slot) {
@@ -124,21 +128,21 @@ impl World {
         // On a shared socket, both instances are one server of the balancer, and the chosen one holds its answer.
         let speaker = if machine.shares_socket() { machine.service.slot } else { slot };
         let instance = machine.instance_mut(speaker);
-        (instance.answer, instance.drained) = (AgentAnswer::Down, true);
-        self.judge.service_changed(self.now, &self.hosts, host);
+        (instance.agent_response, instance.drained) = (AgentResponse::Down, true);
+        self.checker.on_service_changed(self.now, &self.hosts, host);
     }
 
     fn stop_at_shutdown(&mut self, host: Host, slot: Slot, began: Instant, is_busy: bool) {
         let machine = &mut self.hosts[host];
         let server = (host, if machine.shares_socket() { Slot::First } else { slot });
         let is_sent_to = self.balancer.as_ref().is_some_and(|balancer| balancer.reaches(server));
-        let after = machine.local(self.now).since(machine.local(began));
-        self.judge.stops_at_shutdown(host, &Stop { after, is_sent_to, is_busy });
+        let after = machine.local_time(self.now).since(machine.local_time(began));
+        self.checker.check_shutdown_stop(host, &ShutdownStop { after, is_sent_to, is_busy });
         if let Some(shutdown) = &mut machine.shutdown {
             shutdown.instances.remove(&slot);
         }
-        let process = machine.instance(slot).number;
-        self.service_step(host, process, event::Step::Dies);
+        let process = machine.instance(slot).process_number;
+        self.service_step(host, process, event::ProcessStep::Dies);
         self.power_off_if_stopped(host);
     }
 

@@ -11,11 +11,11 @@ use baton_rollout::slot::{SideBySide, Slot};
 use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;
 use crate::host::disk::Disk;
-use crate::host::jobs::HostRun;
+use crate::host::jobs::HostJobRun;
 use crate::host::once::OnceWorker;
-use crate::host::service::Service;
+use crate::host::service::ServiceInstance;
 use crate::host::shutdown::Shutdown;
-use crate::host::store::Store;
+use crate::host::store::SimulatedStore;
 use crate::host::tasks::HostTask;
 
 /// Maximum time that a sync takes on a healthy disk.
@@ -26,7 +26,7 @@ const MILLION: u64 = 1_000_000;
 
 /// Sender of a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     /// An operator, who has made this number of attempts before, and tries another node if this one fails.
     Operator { tries: u32 },
     /// The follower on the same host, in this run.
@@ -35,9 +35,9 @@ pub(crate) enum Asker {
 
 /// Request to a daemon.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct OpenRequest {
     pub(crate) operation: Operation,
-    pub(crate) asker: Asker,
+    pub(crate) requester: Requester,
     /// End of the log at the time of the request.
     pub(crate) since: LogIndex,
 }
@@ -55,49 +55,49 @@ pub(crate) struct SimulatedHost {
     /// Whether its disk was restored to an older state, which the mesh may not accept.
     pub(crate) restored: bool,
     /// Whether its disk refuses writes.
-    pub(crate) full: bool,
+    pub(crate) is_disk_full: bool,
     /// Corrupted chunks per thousand that reach the host.
     pub(crate) garbled_permille: u64,
     pub(crate) liar: Option<Liar>,
     /// Number of times that the host began to lie.
-    pub(crate) lies: u64,
+    pub(crate) lie_count: u64,
     /// Number of the process that a fault keeps from being ready.
-    pub(crate) ill: Option<u64>,
+    pub(crate) unready_process: Option<u64>,
     /// Effects of faults, and how long they last.
     pub(crate) effects: TimedEffects,
     pub(crate) disk: Disk,
-    pub(crate) store: Store,
+    pub(crate) store: SimulatedStore,
     /// Instance that the agent has chosen to serve.
-    pub(crate) service: Service,
+    pub(crate) service: ServiceInstance,
     /// Instance in the other slot.
-    pub(crate) spare: Service,
+    pub(crate) spare: ServiceInstance,
     /// Release of the site that the web server reads.
     pub(crate) site: Option<ReleaseId>,
     /// Settings with which the daemon starts the service.
-    pub(crate) offer: ProcessSettings,
+    pub(crate) process_settings: ProcessSettings,
     /// Releases whose static files the service has got.
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
     pub(crate) once: OnceWorker,
     /// Last run of the job since the boot.
-    pub(crate) run: Option<HostRun>,
+    pub(crate) job_run: Option<HostJobRun>,
     /// Steady clock of the host at the start of the run, in microseconds.
-    pub(crate) offset: u64,
+    pub(crate) clock_offset: u64,
     /// Millionths by which the steady clock runs faster than virtual time.
     pub(crate) drift_ppm: i64,
     /// Seconds by which the wall clock is ahead.
     pub(crate) wall_ahead: i64,
     /// Inputs that wait while the daemon is suspended.
-    pub(crate) stopped: Option<VecDeque<Input>>,
+    pub(crate) suspended: Option<VecDeque<Input>>,
     /// Orderly shutdown that is under way.
     pub(crate) shutdown: Option<Shutdown>,
     /// Maximum time of a sync, in milliseconds.
     pub(crate) sync_millis: u64,
     pub(crate) wake_at: Option<Instant>,
     pub(crate) synced_until: Instant,
-    pub(crate) requests: BTreeMap<RequestId, Asked>,
-    pub(crate) requested: u64,
+    pub(crate) requests: BTreeMap<RequestId, OpenRequest>,
+    pub(crate) request_count: u64,
 }
 
 impl SimulatedHost {
@@ -110,32 +110,32 @@ impl SimulatedHost {
             installed_at: Instant::ZERO,
             founds: false,
             restored: false,
-            full: false,
+            is_disk_full: false,
             garbled_permille: 0,
             liar: None,
-            lies: 0,
-            ill: None,
+            lie_count: 0,
+            unready_process: None,
             effects: TimedEffects::default(),
             disk: Disk::default(),
-            store: Store::default(),
-            service: Service::new(Slot::First, 0),
-            spare: Service::new(Slot::Second, 0),
+            store: SimulatedStore::default(),
+            service: ServiceInstance::new(Slot::First, 0),
+            spare: ServiceInstance::new(Slot::Second, 0),
             site: None,
-            offer: ProcessSettings::default(),
+            process_settings: ProcessSettings::default(),
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
-            run: None,
+            job_run: None,
             once: OnceWorker::default(),
-            offset,
+            clock_offset: offset,
             drift_ppm: 0,
             wall_ahead: 0,
-            stopped: None,
+            suspended: None,
             shutdown: None,
             sync_millis: SYNC_MILLIS,
             wake_at: None,
             synced_until: Instant::ZERO,
             requests: BTreeMap::new(),
-            requested: 0,
+            request_count: 0,
         }
     }
 
@@ -152,35 +152,35 @@ impl SimulatedHost {
         Slot::BOTH.into_iter().take(1 + usize::from(self.side_by_side().is_some()))
     }
 
-    pub(crate) fn instance(&self, slot: Slot) -> &Service {
+    pub(crate) fn instance(&self, slot: Slot) -> &ServiceInstance {
         if self.service.slot == slot { &self.service } else { &self.spare }
     }
 
-    pub(crate) fn instance_mut(&mut self, slot: Slot) -> &mut Service {
+    pub(crate) fn instance_mut(&mut self, slot: Slot) -> &mut ServiceInstance {
         if self.service.slot == slot { &mut self.service } else { &mut self.spare }
     }
 
     /// Makes the instance in `slot` the one that is meant to serve.
-    pub(crate) fn choose(&mut self, slot: Slot) {
+    pub(crate) fn choose_slot(&mut self, slot: Slot) {
         if self.service.slot != slot {
             core::mem::swap(&mut self.service, &mut self.spare);
-            self.service.taken = false;
+            self.service.taken_down = false;
         }
     }
 
-    fn rate(&self) -> u128 {
+    fn clock_rate(&self) -> u128 {
         u128::from(MILLION.saturating_add_signed(self.drift_ppm))
     }
 
     /// Converts virtual time to the steady clock of this host.
-    pub(crate) fn local(&self, now: Instant) -> Instant {
-        let passed = u128::from(now.as_micros()) * self.rate() / u128::from(MILLION);
-        Instant::from_micros(self.offset.saturating_add(passed as u64))
+    pub(crate) fn local_time(&self, now: Instant) -> Instant {
+        let passed = u128::from(now.as_micros()) * self.clock_rate() / u128::from(MILLION);
+        Instant::from_micros(self.clock_offset.saturating_add(passed as u64))
     }
 
     /// Returns the first virtual time at which this host's clock shows `local`.
-    pub(crate) fn global(&self, local: Instant) -> Instant {
-        let passed = u128::from(local.as_micros().saturating_sub(self.offset));
-        Instant::from_micros((passed * u128::from(MILLION)).div_ceil(self.rate()) as u64)
+    pub(crate) fn virtual_time(&self, local: Instant) -> Instant {
+        let passed = u128::from(local.as_micros().saturating_sub(self.clock_offset));
+        Instant::from_micros((passed * u128::from(MILLION)).div_ceil(self.clock_rate()) as u64)
     }
 }

@@ -8,42 +8,43 @@ use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::visit::{VisitRequest, VisitResponse, VisitResult};
 use baton_rollout::slot::Slot;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
 use crate::run::mesh::site;
 
 /// Longest time until the runtime answers.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+const RESPONSE_DELAY_MAX: Duration = Duration::from_millis(300);
 
 impl World {
     /// Carries out an action on the site of `host`.
     pub(crate) fn act_on_site(&mut self, host: Host, action: &ServiceAction) {
         self.note(&format!("host {host} site {action:?}"));
-        self.judge.acts_on_site(host, &self.hosts[host], action);
+        self.checker.check_site_action(host, &self.hosts[host], action);
         match *action {
             ServiceAction::Start { release } => {
                 if self.hosts[host].site.replace(release).is_some_and(|it| it != release) {
-                    self.tally.happened("files switched");
+                    self.tally.record("files switched");
                 }
-                self.tell_of_site(host, ServiceEvent::Started { release });
+                self.report_site_event(host, ServiceEvent::Started { release });
             }
             ServiceAction::Stop => {
-                self.tell_of_site(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
+                self.report_site_event(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
             }
             ServiceAction::Visit(VisitRequest { number, .. }) => {
                 let tour = VisitResult::from_front_page("/", VisitResponse::Status(200));
-                self.tell_of_site(host, ServiceEvent::Visited(number, tour));
+                self.report_site_event(host, ServiceEvent::Visited(number, tour));
             }
             _ => {}
         }
     }
 
     /// Tells the daemon of `host` a little later what has become of its site.
-    pub(crate) fn tell_of_site(&mut self, host: Host, event: ServiceEvent) {
-        let (delay, daemon_run) = (self.within(ANSWER_WITHIN), self.hosts[host].daemon_run);
-        self.after(delay, Event::News(host, News::Site { daemon_run, event }));
+    pub(crate) fn report_site_event(&mut self, host: Host, event: ServiceEvent) {
+        let (delay, daemon_run) =
+            (self.random_up_to(RESPONSE_DELAY_MAX), self.hosts[host].daemon_run);
+        self.schedule_in(delay, Event::Daemon(host, DaemonEvent::Site { daemon_run, event }));
     }
 
     /// Gives the daemon of `host` the result of a probe of its site, if it has one.
@@ -51,7 +52,7 @@ impl World {
         let Some(release) = self.hosts[host].site else { return };
         let is_good =
             self.catalog.get(&release).is_some_and(|it| it.behavior == ReleaseBehavior::Good);
-        let result = match is_good && self.now >= self.site_up_from {
+        let result = match is_good && self.now >= self.site_down_until {
             true => Ok(()),
             false => Err("status 503".to_owned().into()),
         };

@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 /// Release as its publisher made it.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
+pub(crate) struct SimulatedRelease {
     pub(crate) signed: SignedHeader,
     pub(crate) manifest: Arc<[ChunkRef]>,
     pub(crate) contents: ManifestContents,
@@ -45,9 +45,9 @@ pub(crate) enum ReleaseBehavior {
     Crashes,
 }
 
-pub(crate) type Catalog = BTreeMap<ReleaseId, Made>;
+pub(crate) type Catalog = BTreeMap<ReleaseId, SimulatedRelease>;
 
-impl Made {
+impl SimulatedRelease {
     pub(crate) fn chunks(&self, part: ReleasePart) -> &Arc<[ChunkRef]> {
         match part {
             ReleasePart::Manifest => &self.manifest,
@@ -57,42 +57,42 @@ impl Made {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct StoredRelease {
     manifest: BTreeSet<u32>,
     content: BTreeSet<u32>,
     /// Chunks whose bytes have changed on the disk.
-    rotten: BTreeSet<u32>,
+    corrupt: BTreeSet<u32>,
     sealed: bool,
 }
 
 /// Releases on the disk of one host, whole or in part.
 #[derive(Debug, Default)]
-pub(crate) struct Store {
-    kept: BTreeMap<ReleaseId, Kept>,
+pub(crate) struct SimulatedStore {
+    releases: BTreeMap<ReleaseId, StoredRelease>,
     /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the daemon may not know them.
-    unheard: BTreeSet<ReleaseId>,
+    newly_seeded: BTreeSet<ReleaseId>,
     /// Portions, each with the chunks that are here.
     portions: BTreeMap<ReleaseId, (Portion, BTreeSet<u32>)>,
 }
 
-impl Store {
+impl SimulatedStore {
     /// Stores a whole release, as `baton seed` does.
-    pub(crate) fn seed(&mut self, made: &Made) -> StoreEvent {
+    pub(crate) fn seed(&mut self, built: &SimulatedRelease) -> StoreEvent {
         let count = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect_set();
-        let kept = Kept {
-            manifest: count(&made.manifest),
-            content: count(&made.contents.chunks),
-            rotten: BTreeSet::new(),
+        let stored = StoredRelease {
+            manifest: count(&built.manifest),
+            content: count(&built.contents.chunks),
+            corrupt: BTreeSet::new(),
             sealed: true,
         };
-        self.kept.insert(made.signed.id(), kept);
-        self.unheard.insert(made.signed.id());
-        let (header, contents) = (made.signed.clone(), made.contents.clone());
+        self.releases.insert(built.signed.id(), stored);
+        self.newly_seeded.insert(built.signed.id());
+        let (header, contents) = (built.signed.clone(), built.contents.clone());
         StoreEvent::Present { header, contents, origin: true }
     }
 
     /// Stores a portion that this host has read.
-    pub(crate) fn cut(&mut self, id: ReleaseId, portion: &Portion) {
+    pub(crate) fn add_portion(&mut self, id: ReleaseId, portion: &Portion) {
         self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect_set()));
     }
 
@@ -105,25 +105,25 @@ impl Store {
     }
 
     /// Returns the event that tells a starting daemon what is staged. No portion outlasts a daemon.
-    pub(crate) fn found(&mut self, catalog: &Catalog) -> StoreEvent {
+    pub(crate) fn found_event(&mut self, catalog: &Catalog) -> StoreEvent {
         self.portions.clear();
-        let made = self.sealed().filter_map(|id| catalog.get(&id));
-        let staged = made.map(|made| (made.signed.clone(), made.contents.clone())).collect();
+        let built = self.sealed().filter_map(|id| catalog.get(&id));
+        let staged = built.map(|built| (built.signed.clone(), built.contents.clone())).collect();
         StoreEvent::Loaded { staged }
     }
 
     /// Simulates a crash: releases that are not sealed lose some chunks.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
-        self.unheard.clear();
-        for kept in self.kept.values_mut().filter(|kept| !kept.sealed) {
-            kept.content.retain(|_| rng.chance(1, 2));
-            kept.manifest.retain(|_| rng.chance(1, 2));
+        self.newly_seeded.clear();
+        for stored in self.releases.values_mut().filter(|stored| !stored.sealed) {
+            stored.content.retain(|_| rng.chance(1, 2));
+            stored.manifest.retain(|_| rng.chance(1, 2));
         }
     }
 
     /// Returns the number of chunks of a release that are here; `None` if the release was not begun.
     pub(crate) fn chunks_of(&self, release: ReleaseId) -> Option<usize> {
-        self.kept.get(&release).map(|kept| kept.content.len())
+        self.releases.get(&release).map(|stored| stored.content.len())
     }
 
     /// Returns whether the chunk is here and intact.
@@ -131,30 +131,32 @@ impl Store {
         if let Some((_, here)) = self.portions.get(&object.release) {
             return here.contains(&index);
         }
-        self.kept.get(&object.release).is_some_and(|kept| match object.part {
-            ReleasePart::Manifest => kept.manifest.contains(&index),
-            ReleasePart::Content => kept.content.contains(&index) && !kept.rotten.contains(&index),
+        self.releases.get(&object.release).is_some_and(|stored| match object.part {
+            ReleasePart::Manifest => stored.manifest.contains(&index),
+            ReleasePart::Content => {
+                stored.content.contains(&index) && !stored.corrupt.contains(&index)
+            }
         })
     }
 
     /// Changes the bytes of some chunks that others have as well. Returns whether there are any.
-    pub(crate) fn rot(
+    pub(crate) fn corrupt_chunks(
         &mut self,
         rng: &mut Rng,
         count: usize,
         elsewhere: &BTreeSet<ReleaseId>,
     ) -> bool {
         let mut all: Vec<_> = self
-            .kept
+            .releases
             .iter()
             .filter(|(id, _)| elsewhere.contains(id))
-            .flat_map(|(id, kept)| kept.content.iter().map(|index| (*id, *index)))
+            .flat_map(|(id, stored)| stored.content.iter().map(|index| (*id, *index)))
             .collect();
         rng.shuffle(&mut all);
         let any = count > 0 && !all.is_empty();
         for (release, index) in all.into_iter().take(count) {
-            if let Some(kept) = self.kept.get_mut(&release) {
-                kept.rotten.insert(index);
+            if let Some(stored) = self.releases.get_mut(&release) {
+                stored.corrupt.insert(index);
             }
         }
         any
@@ -162,28 +164,29 @@ impl Store {
 
     /// Returns the releases that are whole here.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = ReleaseId> {
-        self.kept.iter().filter(|(_, kept)| kept.sealed).map(|(id, _)| *id)
+        self.releases.iter().filter(|(_, stored)| stored.sealed).map(|(id, _)| *id)
     }
 
     /// Returns the releases that this host can give to others.
-    pub(crate) fn sound(&self) -> impl Iterator<Item = ReleaseId> {
-        let sound = |kept: &Kept| kept.sealed && kept.rotten.is_empty();
-        self.kept.iter().filter(move |(_, kept)| sound(kept)).map(|(id, _)| *id)
+    pub(crate) fn intact(&self) -> impl Iterator<Item = ReleaseId> {
+        let sound = |stored: &StoredRelease| stored.sealed && stored.corrupt.is_empty();
+        self.releases.iter().filter(move |(_, stored)| sound(stored)).map(|(id, _)| *id)
     }
 
     /// Returns the releases that are still being fetched or repaired.
     pub(crate) fn unsealed(&self) -> impl Iterator<Item = ReleaseId> {
-        let lacks = |kept: &Kept| !kept.sealed || !kept.rotten.is_subset(&kept.content);
-        self.kept.iter().filter(move |(_, kept)| lacks(kept)).map(|(id, _)| *id)
+        let lacks =
+            |stored: &StoredRelease| !stored.sealed || !stored.corrupt.is_subset(&stored.content);
+        self.releases.iter().filter(move |(_, stored)| lacks(stored)).map(|(id, _)| *id)
     }
 
     /// Returns whether the release is whole, verified and synced.
     pub(crate) fn is_sealed(&self, release: ReleaseId) -> bool {
-        self.kept.get(&release).is_some_and(|kept| kept.sealed)
+        self.releases.get(&release).is_some_and(|stored| stored.sealed)
     }
 
-    pub(crate) fn is_rotten(&self, release: ReleaseId) -> bool {
-        self.kept.get(&release).is_some_and(|kept| !kept.rotten.is_empty())
+    pub(crate) fn is_corrupt(&self, release: ReleaseId) -> bool {
+        self.releases.get(&release).is_some_and(|stored| !stored.corrupt.is_empty())
     }
 
     /// Writes a verified chunk, if there is room prepared for its release.
@@ -192,38 +195,38 @@ impl Store {
             here.insert(index);
             return true;
         }
-        let Some(kept) = self.kept.get_mut(&object.release) else { return false };
+        let Some(stored) = self.releases.get_mut(&object.release) else { return false };
         match object.part {
-            ReleasePart::Manifest => kept.manifest.insert(index),
+            ReleasePart::Manifest => stored.manifest.insert(index),
             ReleasePart::Content => {
-                kept.rotten.remove(&index);
-                kept.content.insert(index)
+                stored.corrupt.remove(&index);
+                stored.content.insert(index)
             }
         };
         true
     }
 
     /// Carries out a command. Returns the answer, for later.
-    pub(crate) fn command(
+    pub(crate) fn execute(
         &mut self,
         catalog: &Catalog,
         command: StoreCommand,
     ) -> Option<StoreEvent> {
         match command {
             StoreCommand::Begin { header } => {
-                let kept = self.kept.entry(header.id()).or_default();
-                if !kept.sealed {
-                    kept.manifest.clear();
+                let stored = self.releases.entry(header.id()).or_default();
+                if !stored.sealed {
+                    stored.manifest.clear();
                 }
                 None
             }
             StoreCommand::Retain { keep } => {
-                self.unheard.retain(|id| !keep.contains(id));
-                self.kept.retain(|id, _| keep.contains(id) || self.unheard.contains(id));
+                self.newly_seeded.retain(|id| !keep.contains(id));
+                self.releases.retain(|id, _| keep.contains(id) || self.newly_seeded.contains(id));
                 None
             }
             StoreCommand::Check { release, .. } => {
-                let damage = self.is_rotten(release).then(|| "a file has changed".to_owned());
+                let damage = self.is_corrupt(release).then(|| "a file has changed".to_owned());
                 Some(StoreEvent::Checked { release, damage })
             }
             StoreCommand::Portion(PortionCommand::Reserve(id, portion)) => {
@@ -240,49 +243,51 @@ impl Store {
     }
 
     fn prepare(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {
-        let Some(made) = catalog.get(&release) else { return failed(release, "unknown") };
-        let known = self.hashes(catalog);
-        let Some(kept) = self.kept.get_mut(&release) else {
+        let Some(built) = catalog.get(&release) else { return failed(release, "unknown") };
+        let known = self.reusable_chunks(catalog);
+        let Some(stored) = self.releases.get_mut(&release) else {
             return failed(release, "no room was made");
         };
-        if kept.manifest.len() != made.manifest.len() {
+        if stored.manifest.len() != built.manifest.len() {
             return failed(release, "the manifest is not whole");
         }
-        kept.content.retain(|index| !kept.rotten.contains(index)); // found by hashing
+        stored.content.retain(|index| !stored.corrupt.contains(index)); // found by hashing
         // A damaged release stays in place until it is repaired.
-        kept.rotten.retain(|_| kept.sealed);
-        let mut have = Bitmap::empty(made.contents.chunks.len() as u32);
-        for (index, chunk) in (0..).zip(made.contents.chunks.iter()) {
-            if kept.content.contains(&index) || known.contains(&chunk.hash) {
-                kept.content.insert(index);
-                kept.rotten.remove(&index);
+        stored.corrupt.retain(|_| stored.sealed);
+        let mut have = Bitmap::empty(built.contents.chunks.len() as u32);
+        for (index, chunk) in (0..).zip(built.contents.chunks.iter()) {
+            if stored.content.contains(&index) || known.contains(&chunk.hash) {
+                stored.content.insert(index);
+                stored.corrupt.remove(&index);
                 have.insert(index);
             }
         }
-        StoreEvent::Prepared { release, contents: made.contents.clone(), have }
+        StoreEvent::Prepared { release, contents: built.contents.clone(), have }
     }
 
     /// Returns the chunks of sealed releases and of portions, which need not be fetched again.
-    fn hashes(&self, catalog: &Catalog) -> BTreeSet<ChunkHash> {
-        let sealed = self.kept.iter().filter(|(_, kept)| kept.sealed);
-        let made = sealed.filter_map(|(id, kept)| Some((catalog.get(id)?, kept)));
-        let sound = made.flat_map(|(made, kept)| {
-            let chunks = (0..).zip(made.contents.chunks.iter());
-            chunks.filter(|(index, _)| !kept.rotten.contains(index)).map(|(_, chunk)| chunk.hash)
+    fn reusable_chunks(&self, catalog: &Catalog) -> BTreeSet<ChunkHash> {
+        let sealed = self.releases.iter().filter(|(_, stored)| stored.sealed);
+        let built = sealed.filter_map(|(id, stored)| Some((catalog.get(id)?, stored)));
+        let sound = built.flat_map(|(built, stored)| {
+            let chunks = (0..).zip(built.contents.chunks.iter());
+            chunks.filter(|(index, _)| !stored.corrupt.contains(index)).map(|(_, chunk)| chunk.hash)
         });
         let early = self
             .portions
             .values()
-            .flat_map(|(it, here)| here.iter().map(|at| it.chunks[*at as usize].hash));
+            .flat_map(|(portion, here)| here.iter().map(|at| portion.chunks[*at as usize].hash));
         sound.chain(early).collect_set()
     }
 
     fn seal(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {
-        let chunks = catalog.get(&release).map(|made| made.contents.chunks.len());
-        let whole = |kept: &&mut Kept| Some(kept.content.len()) == chunks && kept.rotten.is_empty();
-        match self.kept.get_mut(&release).filter(whole) {
-            Some(kept) => {
-                kept.sealed = true;
+        let chunks = catalog.get(&release).map(|built| built.contents.chunks.len());
+        let whole = |stored: &&mut StoredRelease| {
+            Some(stored.content.len()) == chunks && stored.corrupt.is_empty()
+        };
+        match self.releases.get_mut(&release).filter(whole) {
+            Some(stored) => {
+                stored.sealed = true;
                 StoreEvent::Sealed { release }
             }
             None => failed(release, "chunks are missing"),

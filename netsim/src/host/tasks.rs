@@ -9,14 +9,14 @@ use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::faults::triggered_actions::Moment;
+use crate::faults::triggered_actions::TriggerEvent;
 use crate::run::mesh::site;
 
 /// Longest time that a task takes.
-const TASK_MAX: Duration = Duration::from_secs(12);
+const TASK_DURATION_MAX: Duration = Duration::from_secs(12);
 
 /// Longest time until the runtime has found out about a task.
-const FOUND_WITHIN: Duration = Duration::from_millis(200);
+const LOOKUP_DELAY_MAX: Duration = Duration::from_millis(200);
 
 /// Task that a host has started.
 #[derive(Clone, Debug)]
@@ -28,29 +28,29 @@ pub(crate) struct HostTask {
 
 impl World {
     /// Carries out an action of the daemon of `host`.
-    pub(crate) fn task_action(&mut self, host: Host, action: TaskAction) {
+    pub(crate) fn apply_task_action(&mut self, host: Host, action: TaskAction) {
         self.note(&format!("host {host} task {action:?}"));
         match action {
             TaskAction::Start(permit, run) => {
-                self.tally.happened("task started");
+                self.tally.record("task started");
                 if run.group != site() {
-                    self.judge.task_starts(host, permit, &run);
+                    self.checker.check_task_start(host, permit, &run);
                 }
                 self.hosts[host].tasks.insert(permit, HostTask { run, outcome: None });
-                let length = self.within(TASK_MAX);
-                self.after(length, Event::TaskEnds { host, permit });
-                self.spring(Moment::TaskStarted(host));
+                let length = self.random_up_to(TASK_DURATION_MAX);
+                self.schedule_in(length, Event::TaskEnds { host, permit });
+                self.fire_triggers(TriggerEvent::TaskStarted(host));
             }
             TaskAction::Find(permit, _) => {
-                self.tally.happened("task looked for after a restart");
-                let delay = self.within(FOUND_WITHIN);
-                self.after(delay, Event::TaskFound { host, permit });
+                self.tally.record("task looked for after a restart");
+                let delay = self.random_up_to(LOOKUP_DELAY_MAX);
+                self.schedule_in(delay, Event::TaskFound { host, permit });
             }
         }
     }
 
     /// Ends a task, unless its machine went down. One in six fails.
-    pub(crate) fn task_ends(&mut self, host: Host, permit: PermitId) {
+    pub(crate) fn finish_task(&mut self, host: Host, permit: PermitId) {
         let fails = self.rng.chance(1, 6);
         let Some(task) = self.hosts[host].tasks.get_mut(&permit) else { return };
         let outcome = match fails {
@@ -60,21 +60,21 @@ impl World {
         task.outcome = Some(outcome.clone());
         let run = task.run.clone();
         if run.group != site() {
-            self.judge.task_ends(&run, &outcome);
+            self.checker.record_task_end(&run, &outcome);
         } else if !fails {
-            self.judge.site.migrated.insert((run.release, self.hosts[host].config.node));
+            self.checker.site.migrated.insert((run.release, self.hosts[host].config.node));
         }
         self.note(&format!("host {host} task under {permit} has {outcome}"));
         self.feed(host, Input::TaskEnded(permit, outcome));
     }
 
     /// Tells the daemon how a task has ended, unless it still runs.
-    pub(crate) fn task_found(&mut self, host: Host, permit: PermitId) {
+    pub(crate) fn report_found_task(&mut self, host: Host, permit: PermitId) {
         let outcome = match self.hosts[host].tasks.get(&permit) {
             Some(HostTask { outcome: None, .. }) => return,
             Some(HostTask { outcome: Some(outcome), .. }) => outcome.clone(),
             None => {
-                self.tally.happened("task interrupted");
+                self.tally.record("task interrupted");
                 TaskOutcome::Unknown { reason: "its server went down".to_owned() }
             }
         };

@@ -6,20 +6,20 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use serde::Deserialize;
 
-use crate::engine::event::{Host, Step};
+use crate::engine::event::{Host, ProcessStep};
 use crate::engine::world::World;
 use crate::faults::fault::seconds;
-use crate::host::service::Service;
+use crate::host::service::ServiceInstance;
 use crate::host::store::{Catalog, ReleaseBehavior};
 use crate::run::mesh::group;
 
 /// Share of the requests that need the database, in thousandths.
-const NEED_DATABASE: u64 = 500;
+const DATABASE_REQUEST_PERMILLE: u64 = 500;
 
 /// Requests that reach the balancer. Shares of failed ones are in thousandths.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Load {
+pub(crate) struct UserLoad {
     /// Requests in a second, on average.
     pub(crate) rate: u64,
     /// Share that fails with any release.
@@ -33,7 +33,7 @@ pub(crate) struct Load {
     /// Routes, all equally frequent, if the balancer tells them and has a site to visit. With none, it is like HAProxy.
     pub(crate) routes: u64,
     /// Part of the site that a release which errs, and a burst, break.
-    pub(crate) breaks: Breaks,
+    pub(crate) breaks: BrokenPart,
     /// Whether that release only begins to err once no old server gets users.
     pub(crate) is_late: bool,
     /// Host on which a further share fails with any release, and that share.
@@ -46,14 +46,14 @@ pub(crate) struct Load {
 /// Part of a site that fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Breaks {
+pub(crate) enum BrokenPart {
     Everything,
     FirstRoute,
     /// The front page, and only through the balancer. No user asks for it.
     RealSite,
 }
 
-impl Default for Load {
+impl Default for UserLoad {
     fn default() -> Self {
         Self {
             rate: 50,
@@ -62,7 +62,7 @@ impl Default for Load {
             refuses: false,
             hangs: false,
             routes: 0,
-            breaks: Breaks::Everything,
+            breaks: BrokenPart::Everything,
             is_late: false,
             bad_server: None,
             before: Duration::ZERO,
@@ -72,75 +72,79 @@ impl Default for Load {
 
 /// Causes of failed requests that are outside of the servers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Surroundings {
+pub(crate) struct ExternalConditions {
     /// Time at which the database is back.
-    pub(crate) database_from: Instant,
+    pub(crate) database_down_until: Instant,
     /// Share of the requests that fail on all servers although their probes pass, and until when.
     pub(crate) burst: (u64, Instant),
     /// Whether a release that errs has had all users at some time.
-    pub(crate) has_been_alone: bool,
+    pub(crate) failing_release_had_all_traffic: bool,
 }
 
 /// End of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Served {
-    Well,
+pub(crate) enum RequestResult {
+    Succeeded,
     /// The request has failed because of the release that has answered it.
     FailedByRelease,
     Failed,
 }
 
-impl Load {
+impl UserLoad {
     /// Draws the end of a request to an instance.
     pub(crate) fn serve(
         &self,
         now: Instant,
-        (host, service, route): (Host, &Service, u64),
-        (around, catalog): (Surroundings, &Catalog),
+        (host, service, route): (Host, &ServiceInstance, u64),
+        (conditions, catalog): (ExternalConditions, &Catalog),
         rng: &mut Rng,
-    ) -> Served {
-        let errs = service.release().and_then(|it| catalog.get(&it)).is_some_and(|it| {
-            matches!(it.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
+    ) -> RequestResult {
+        let errs = service.release().and_then(|it| catalog.get(&it)).is_some_and(|built| {
+            matches!(built.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
         });
-        let is_hit =
-            self.breaks == Breaks::Everything || (self.breaks == Breaks::FirstRoute && route == 0);
-        let errs = errs && is_hit && (around.has_been_alone || !self.is_late);
-        let unready =
-            if service.listens() && now < around.database_from { NEED_DATABASE } else { 1_000 };
+        let is_hit = self.breaks == BrokenPart::Everything
+            || (self.breaks == BrokenPart::FirstRoute && route == 0);
+        let errs = errs && is_hit && (conditions.failing_release_had_all_traffic || !self.is_late);
+        let unready = if service.listens() && now < conditions.database_down_until {
+            DATABASE_REQUEST_PERMILLE
+        } else {
+            1_000
+        };
         let causes = [
             Some(self.errors),
             (!service.is_ready()).then_some(unready),
             self.bad_server.filter(|(bad, _)| *bad == host).map(|(_, share)| share),
-            (now < around.burst.1 && is_hit).then_some(around.burst.0),
+            (now < conditions.burst.1 && is_hit).then_some(conditions.burst.0),
         ];
         if causes.into_iter().flatten().any(|share| rng.chance(share, 1_000)) {
-            Served::Failed
+            RequestResult::Failed
         } else if errs && rng.chance(self.release_errors, 1_000) {
-            Served::FailedByRelease
+            RequestResult::FailedByRelease
         } else {
-            Served::Well
+            RequestResult::Succeeded
         }
     }
 }
 
 impl World {
     /// Returns the requests of the users, if a balancer counts them.
-    pub(crate) fn load(&self) -> Option<&Load> {
+    pub(crate) fn load(&self) -> Option<&UserLoad> {
         self.shape.balancer.as_ref()?.load.as_ref()
     }
 
     /// Stops the database, without which no probe passes.
     pub(crate) fn stop_database(&mut self, wait: Duration) {
-        self.around.database_from = self.around.database_from.max(self.now.after(wait));
+        self.conditions.database_down_until =
+            self.conditions.database_down_until.max(self.now.after(wait));
         for (host, process) in self.ready_processes(|_| true) {
-            self.service_step(host, process, Step::Unready);
-            self.service_step(host, process, Step::Ready); // takes effect when the database is back
+            self.service_step(host, process, ProcessStep::Unready);
+            self.service_step(host, process, ProcessStep::Ready); // takes effect when the database is back
         }
     }
 
     /// Lets all instances of a release hang that does so once most servers have proved ready on it.
-    pub(crate) fn hang(&mut self) {
-        let Some(group) = self.judge.newest().groups().get(&group()) else { return };
+    pub(crate) fn trigger_hangs(&mut self) {
+        let Some(group) = self.checker.newest().groups().get(&group()) else { return };
         let hangs = |release: &_| {
             self.catalog.get(release).is_some_and(|it| it.behavior == ReleaseBehavior::Hangs)
         };
@@ -149,17 +153,17 @@ impl World {
             > group.members.len()
         {
             for (host, process) in self.ready_processes(|it| it.release() == Some(release)) {
-                self.service_step(host, process, Step::Unready);
+                self.service_step(host, process, ProcessStep::Unready);
             }
         }
     }
 
-    fn ready_processes(&self, is_chosen: impl Fn(&Service) -> bool) -> Vec<(Host, u64)> {
-        let all = (0..)
-            .zip(&self.hosts)
-            .flat_map(|(host, it)| it.slots().map(move |slot| (host, it.instance(slot))));
+    fn ready_processes(&self, is_chosen: impl Fn(&ServiceInstance) -> bool) -> Vec<(Host, u64)> {
+        let all = (0..).zip(&self.hosts).flat_map(|(host, machine)| {
+            machine.slots().map(move |slot| (host, machine.instance(slot)))
+        });
         all.filter(|(_, it)| it.is_ready() && is_chosen(it))
-            .map(|(host, it)| (host, it.number))
+            .map(|(host, it)| (host, it.process_number))
             .collect()
     }
 }

@@ -10,17 +10,17 @@ use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_rollout::cluster::permit::PermitKind;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
-use crate::host::service::AgentAnswer;
+use crate::host::service::AgentResponse;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Time after which a service that is down must be known: evidence may be 3 s old at `Begin` and its echo 5 s, and the
 /// step is written to disk first.
-const KNOWN_AFTER: Duration = Duration::from_secs(10);
+const DETECTION_DELAY_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn check(
-    judge: &Judge,
+    checker: &InvariantChecker,
     now: Instant,
     hosts: &[SimulatedHost],
     host: Host,
@@ -28,29 +28,29 @@ pub(super) fn check(
     let Some(machine) = hosts.get(host).filter(|machine| machine.service.serves()) else {
         return Ok(());
     };
-    let Some(permit) = super::site::service_permit(&judge.newest, machine.config.node) else {
+    let Some(permit) = super::site::service_permit(&checker.newest, machine.config.node) else {
         return Ok(());
     };
     if permit.step().is_some_and(|step| step.kind == PermitKind::Repair) {
         return Ok(()); // its service was down already
     }
-    if permit.maintenance().is_some() && machine.service.answer == AgentAnswer::Down {
+    if permit.maintenance().is_some() && machine.service.agent_response == AgentResponse::Down {
         return Ok(()); // it has just started, and has had no users since
     }
-    if judge.moved.contains(&permit.id) {
+    if checker.used_permits.contains(&permit.id) {
         return Ok(());
     }
-    let long = |since: &Instant| now.since(*since) > KNOWN_AFTER;
-    let down = judge.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
-    let down = down.filter(|node| judge.down_since.get(node).is_some_and(long));
+    let long = |since: &Instant| now.since(*since) > DETECTION_DELAY_MAX;
+    let down = checker.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
+    let down = down.filter(|node| checker.down_since.get(node).is_some_and(long));
     let mut out: BTreeSet<NodeId> = down.collect_set();
-    super::zones::check(judge, hosts, (machine, permit), &out)?;
+    super::zones::check(checker, hosts, (machine, permit), &out)?;
     out.insert(machine.config.node);
-    let limit = judge.limit_of_late(now, KNOWN_AFTER);
+    let limit = checker.highest_recent_limit(now, DETECTION_DELAY_MAX);
     if out.len() <= limit as usize {
         return Ok(());
     }
-    if let Some(result) = judge.check_way_back(permit, &out) {
+    if let Some(result) = checker.check_rollback_permit(permit, &out) {
         return result;
     }
     Err(format!(

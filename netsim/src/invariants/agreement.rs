@@ -11,13 +11,13 @@ use crate::engine::event::Host;
 
 /// Number of states that are kept whole, as comparing two costs less than hashing one, and most hosts follow the log
 /// closely. Hosts further behind are compared by hash.
-const WHOLE_MAX: usize = 8;
+const FULL_STATES_MAX: usize = 8;
 
 /// First state that any host had at each entry.
 #[derive(Debug, Default)]
-pub(super) struct States {
+pub(super) struct StateHistory {
     hashes: BTreeMap<LogIndex, [u8; 32]>,
-    whole: VecDeque<ClusterState>,
+    full_states: VecDeque<ClusterState>,
 }
 
 /// Returns the hash of the whole state. It covers all entries before, as the state has the audit log's chain.
@@ -25,7 +25,7 @@ fn hash(cluster: &ClusterState) -> [u8; 32] {
     *blake3::hash(&codec::encode(cluster)).as_bytes()
 }
 
-impl States {
+impl StateHistory {
     /// Compares the state of `host` with the first one at the same entry. Returns the hash if `host` is the first
     /// there.
     pub(super) fn check(
@@ -37,13 +37,13 @@ impl States {
         let Some(first) = self.hashes.get(&applied) else {
             let hash = hash(cluster);
             self.hashes.insert(applied, hash);
-            self.whole.push_back(cluster.clone());
-            if self.whole.len() > WHOLE_MAX {
-                self.whole.pop_front();
+            self.full_states.push_back(cluster.clone());
+            if self.full_states.len() > FULL_STATES_MAX {
+                self.full_states.pop_front();
             }
             return Ok(Some(hash));
         };
-        let same = match self.whole.iter().find(|it| it.applied() == applied) {
+        let same = match self.full_states.iter().find(|it| it.applied() == applied) {
             Some(whole) => whole == cluster,
             None => hash(cluster) == *first,
         };

@@ -4,31 +4,31 @@
 use baton_base::id::NodeId;
 use baton_rollout::cluster::ClusterState;
 
-use super::Judge;
-use super::log::Committed;
+use super::InvariantChecker;
+use super::log::CommittedCommand;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 use baton_rollout::cluster::command::ClusterCommand;
 
 /// Checks the grants of an entry.
 pub(super) fn check(
-    judge: &Judge,
+    checker: &InvariantChecker,
     hosts: &[SimulatedHost],
     before: &ClusterState,
-    entry: &Committed<'_>,
+    entry: &CommittedCommand<'_>,
 ) -> Result<(), String> {
     let (ClusterCommand::Decide(decision), Some(known)) =
         (&entry.verified.command, before.groups().get(&group()))
     else {
         return Ok(());
     };
-    let is_granted = judge.newest.permits().len() > before.permits().len()
+    let is_granted = checker.newest.permits().len() > before.permits().len()
         && decision.judged_at == before.applied();
-    let rollout = known.active().filter(|it| {
+    let rollout = known.active().filter(|rollout| {
         is_granted
-            && !it.is_rolling_back()
-            && !it.has_switched()
-            && !known.completed.contains(&it.release)
+            && !rollout.is_rolling_back()
+            && !rollout.has_switched()
+            && !known.completed.contains(&rollout.release)
     });
     let has_assets =
         |release: &_| before.releases().get(release).is_some_and(|it| it.header.has_assets);
@@ -42,7 +42,10 @@ pub(super) fn check(
             && !unavailable.contains(&node)
             && super::site::service_permit(before, node).is_none()
     };
-    match hosts.iter().position(|it| is_in_use(it.config.node) && !it.assets.contains(&release)) {
+    match hosts
+        .iter()
+        .position(|machine| is_in_use(machine.config.node) && !machine.assets.contains(&release))
+    {
         Some(host) => Err(format!(
             "rule Static files: a server gets the release, and host {host} lacks its files"
         )),

@@ -11,28 +11,33 @@ use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::slot::Slot;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
-use crate::host::service::AgentAnswer;
+use crate::host::service::AgentResponse;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 /// Weights with which the balancer has sent to any server.
 #[derive(Debug, Default)]
-pub(super) struct Weights(BTreeSet<Weight>);
+pub(super) struct ObservedWeights(BTreeSet<Weight>);
 
-impl Judge {
+impl InvariantChecker {
     /// Records the weight with which the balancer sends to a server; `None` if it sends nothing at all.
-    pub(crate) fn balanced(&mut self, now: Instant, server: (Host, Slot), weight: Option<Weight>) {
+    pub(crate) fn record_balancer_weight(
+        &mut self,
+        now: Instant,
+        server: (Host, Slot),
+        weight: Option<Weight>,
+    ) {
         match weight {
             Some(weight) => self.weights.0.extend([weight]),
-            None => self.drains.cut_off(now, server),
+            None => self.drains.record_no_traffic(now, server),
         }
     }
 
     /// Checks the log while the balancer has never followed any weight.
-    pub(crate) fn ignores_weights(&mut self) {
-        let Some((_, rollout)) = on_trial(&self.newest) else { return };
+    pub(crate) fn check_no_canary(&mut self) {
+        let Some((_, rollout)) = canary_rollout(&self.newest) else { return };
         let mut steps = self.newest.permits().values().filter_map(|permit| permit.step());
         if steps.any(|step| step.release == rollout.release) {
             self.fail("rule Shares: a server becomes a canary, and the balancer ignores weights");
@@ -41,7 +46,7 @@ impl Judge {
 }
 
 /// Returns the rollout of a release that has never been meant for all users.
-fn on_trial(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
+fn canary_rollout(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
     let group = cluster
         .groups()
         .get(&group())
@@ -57,22 +62,25 @@ pub(super) fn check_agent(
     host: Host,
     machine: &SimulatedHost,
 ) -> Result<(), String> {
-    let Some((_, rollout)) = on_trial(cluster).filter(|_| !machine.restored) else { return Ok(()) };
+    let Some((_, rollout)) = canary_rollout(cluster).filter(|_| !machine.restored) else {
+        return Ok(());
+    };
     let service = &machine.service;
     let is_canary =
         service.release() == Some(rollout.release) && service.is_ready() && !service.is_hidden;
-    if is_canary && service.answer == AgentAnswer::Up && service.weight == Weight::FULL {
+    if is_canary && service.agent_response == AgentResponse::Up && service.weight == Weight::FULL {
         return Err(format!("rule Shares: host {host} is a canary, and asks for its full weight"));
     }
     Ok(())
 }
 
-impl Weights {
+impl ObservedWeights {
     /// Checks a change of the stage.
     pub(super) fn check(&self, before: &ClusterState, after: &ClusterState) -> Result<(), String> {
-        let Some((old, rollout)) = on_trial(before) else { return Ok(()) };
+        let Some((old, rollout)) = canary_rollout(before) else { return Ok(()) };
         let next = after.groups().get(&group()).and_then(Group::active);
-        let goes_on = next.is_some_and(|it| it.id == rollout.id && it.stage > rollout.stage);
+        let goes_on =
+            next.is_some_and(|active| active.id == rollout.id && active.stage > rollout.stage);
         let is_verdict = !rollout.promoted && after.applied() == before.applied().next();
         match old.canary_stage().filter(|_| goes_on && is_verdict) {
             Some(stage) if !self.0.contains(&stage.weight) => Err(format!(

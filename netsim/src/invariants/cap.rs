@@ -14,12 +14,12 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 /// Returns |D| of the group.
-pub(crate) fn open(cluster: &ClusterState) -> usize {
-    cluster.permits().values().filter(|permit| takes_place(cluster, permit)).count()
+pub(crate) fn open_permits(cluster: &ClusterState) -> usize {
+    cluster.permits().values().filter(|permit| counts_against_cap(cluster, permit)).count()
 }
 
 /// Returns whether the holder of `permit` is in D of the group.
-pub(super) fn takes_place(cluster: &ClusterState, permit: &Permit) -> bool {
+pub(super) fn counts_against_cap(cluster: &ClusterState, permit: &Permit) -> bool {
     match &permit.purpose {
         PermitPurpose::Rollout(step) => step.group == group(),
         PermitPurpose::Task(run) if run.group != group() => false,
@@ -33,7 +33,10 @@ pub(super) fn takes_place(cluster: &ClusterState, permit: &Permit) -> bool {
 }
 
 /// Checks that no permit for maintenance was granted while it would leave the voters no majority.
-pub(super) fn voters_stay(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
+pub(super) fn check_voter_majority(
+    before: &ClusterState,
+    after: &ClusterState,
+) -> Result<(), String> {
     let voters = after.voters().voters.values().collect_set();
     let away = |cluster: &ClusterState| {
         let permits = cluster.permits().values().filter(|permit| permit.maintenance().is_some());
@@ -54,10 +57,10 @@ pub(super) fn voters_stay(before: &ClusterState, after: &ClusterState) -> Result
 /// Returns k of the group, from the text of the policy and the members that count, without the code of `fleet`, which
 /// may be wrong. The policy counts even where `fleet` refuses to let any node go.
 pub(super) fn limit(cluster: &ClusterState) -> u32 {
-    by_policy(cluster).max(super::way_back::limit(cluster))
+    policy_limit(cluster).max(super::rollback::limit(cluster))
 }
 
-fn by_policy(cluster: &ClusterState) -> u32 {
+fn policy_limit(cluster: &ClusterState) -> u32 {
     let Some(group) = cluster.groups().get(&group()) else { return 0 };
     let counted = group.members.values().filter(|it| it.standing == MemberState::Counted).count();
     let is_seamless = group.counted().all(|node| group.members[&node].ports.side_by_side.is_some());
@@ -82,11 +85,11 @@ fn by_policy(cluster: &ClusterState) -> u32 {
 
 /// Checks that D has not grown beyond k. If entries were skipped, permits may have come before the cap fell, so the
 /// higher cap counts.
-pub(super) fn grown(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
+pub(super) fn check_growth(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let one = after.applied() == before.applied().next();
     let limit = if one { limit(after) } else { limit(after).max(limit(before)) };
-    let now = open(after);
-    if now <= limit as usize || now <= open(before) {
+    let now = open_permits(after);
+    if now <= limit as usize || now <= open_permits(before) {
         return Ok(());
     }
     Err(format!(
@@ -96,22 +99,22 @@ pub(super) fn grown(before: &ClusterState, after: &ClusterState) -> Result<(), S
 }
 
 /// Returns the hosts whose service was really taken down by its agent, whatever the log says.
-pub(super) fn taken(cluster: &ClusterState, hosts: &[SimulatedHost]) -> Vec<Host> {
+pub(super) fn taken_down_hosts(cluster: &ClusterState, hosts: &[SimulatedHost]) -> Vec<Host> {
     let Some(group) = cluster.groups().get(&group()) else { return Vec::new() };
     let taken = (0..).zip(hosts).filter(|(_, machine)| {
-        machine.service.taken && !machine.lost && group.counts(machine.config.node)
+        machine.service.taken_down && !machine.lost && group.counts(machine.config.node)
     });
     taken.map(|(host, _)| host).collect()
 }
 
 /// Checks that each service that was taken down has an open permit, and that they are not too many.
-pub(super) fn ground_truth(
+pub(super) fn check_ground_truth(
     cluster: &ClusterState,
     hosts: &[SimulatedHost],
     fenced: &BTreeSet<NodeId>,
     returning: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let mut taken = taken(cluster, hosts);
+    let mut taken = taken_down_hosts(cluster, hosts);
     taken.retain(|host| hosts.get(*host).is_none_or(|it| !returning.contains(&it.config.node)));
     for host in &taken {
         let Some(machine) = hosts.get(*host) else { continue };
@@ -123,7 +126,7 @@ pub(super) fn ground_truth(
             ));
         }
     }
-    let most = open(cluster).max(limit(cluster) as usize);
+    let most = open_permits(cluster).max(limit(cluster) as usize);
     if taken.len() > most {
         return Err(format!("rule Cap (services): {taken:?} are taken down, {most} may be"));
     }

@@ -10,73 +10,80 @@ use baton_rollout::cluster::departure::Departure;
 use baton_rollout::cluster::permit::Permit;
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 
-use super::Judge;
-use super::log::Committed;
+use super::InvariantChecker;
+use super::log::CommittedCommand;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Checks how `permit` was closed; `entry` is `None` if the closing entry was not seen.
 pub(super) fn check(
-    judge: &Judge,
+    checker: &InvariantChecker,
     hosts: &[SimulatedHost],
     permit: &Permit,
-    entry: Option<&Committed<'_>>,
+    entry: Option<&CommittedCommand<'_>>,
 ) -> Result<(), String> {
-    let Some(Committed { verified, .. }) = entry else { return Ok(()) };
-    let because = |what: &str| Err(format!("rule Closing: permit {} {what}", permit.id));
+    let Some(CommittedCommand { verified, .. }) = entry else { return Ok(()) };
+    let violation = |what: &str| Err(format!("rule Closing: permit {} {what}", permit.id));
     match &verified.command {
         ClusterCommand::Override { permit: id, fenced, person, .. } if *id == permit.id => {
-            let touched = permit.has_begun() || judge.moved.contains(id);
+            let touched = permit.has_begun() || checker.used_permits.contains(id);
             if touched && !fenced {
-                return because("has begun, and is overridden by somebody who does not say fenced");
+                return violation(
+                    "has begun, and is overridden by somebody who does not say fenced",
+                );
             }
             if person.is_empty() {
-                return because("is overridden by nobody");
+                return violation("is overridden by nobody");
             }
             Ok(())
         }
         ClusterCommand::Close { permit: id, incarnation, proof } if *id == permit.id => {
             let VerifiedCommand { by, .. } = verified;
             if *by != permit.node {
-                return because(&format!("is closed by {by:?}, which does not hold it"));
+                return violation(&format!("is closed by {by:?}, which does not hold it"));
             }
-            if !judge.proofs.was_said(*by, *id, *incarnation, proof) {
-                return because("is closed, and its holder never asked for it");
+            if !checker.proofs.contains(*by, *id, *incarnation, proof) {
+                return violation("is closed, and its holder never asked for it");
             }
-            by_holder(judge, hosts, permit, proof).or_else(|what| because(&what))
+            check_holder_proof(checker, hosts, permit, proof).or_else(|what| violation(&what))
         }
         ClusterCommand::ReportWork { .. } => {
-            let touched = permit.has_begun() || judge.moved.contains(&permit.id);
-            if touched { because("has begun, and a mere report closes it") } else { Ok(()) }
+            let touched = permit.has_begun() || checker.used_permits.contains(&permit.id);
+            if touched { violation("has begun, and a mere report closes it") } else { Ok(()) }
         }
         ClusterCommand::Depart(Departure::Leave { .. }) if verified.by == permit.node => {
-            let is_drained = permit.maintenance().is_some() && judge.works.contains(&permit.id);
-            if is_drained { Ok(()) } else { because("is closed by a server that leaves undrained") }
+            let is_drained =
+                permit.maintenance().is_some() && checker.work_permits.contains(&permit.id);
+            if is_drained {
+                Ok(())
+            } else {
+                violation("is closed by a server that leaves undrained")
+            }
         }
-        other => because(&format!("is gone by {other:?}")),
+        other => violation(&format!("is gone by {other:?}")),
     }
 }
 
-fn by_holder(
-    judge: &Judge,
+fn check_holder_proof(
+    checker: &InvariantChecker,
     hosts: &[SimulatedHost],
     permit: &Permit,
     proof: &CloseProof,
 ) -> Result<(), String> {
-    judge.tasks.closes(permit, proof)?;
+    checker.tasks.check_close(permit, proof)?;
     if *proof == CloseProof::Left(()) {
         return Ok(()); // its group does without it
     }
     if permit.task().is_some() {
         return Ok(()); // its service went on, whatever happened to it
     }
-    if *proof == CloseProof::NeverBegan && judge.moved.contains(&permit.id) {
+    if *proof == CloseProof::NeverBegan && checker.used_permits.contains(&permit.id) {
         return Err("has moved its holder's service, which says that it never began".to_owned());
     }
     let Some(machine) = hosts.iter().find(|machine| machine.config.node == permit.node) else {
         return Ok(());
     };
     // Maintenance does not wait for a service that does not count. In quarantine, it may be catching up just now.
-    if machine.service.taken && !machine.lost && !judge.returning.contains(&permit.node) {
+    if machine.service.taken_down && !machine.lost && !checker.returning.contains(&permit.node) {
         return Err("is closed while its service is down".to_owned());
     }
     Ok(())

@@ -4,17 +4,18 @@ use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::slot::Slot;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-impl Judge {
+impl InvariantChecker {
     /// Checks a slot that is about to change its port. Under a permit, that may correct a port to which no balancer sends.
-    pub(crate) fn port_changes(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
+    pub(crate) fn check_port_change(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
         let (node, instance) = (machine.config.node, machine.instance(slot));
         let counts = self.newest.groups().get(&group()).is_some_and(|group| group.counts(node));
-        let is_correction = instance.unseen && self.newest.permit_in(&group(), node).is_some();
+        let is_correction =
+            instance.awaits_traffic && self.newest.permit_in(&group(), node).is_some();
         if counts && instance.serves() && !is_correction {
             self.fail(&format!("rule Ports: host {host} changes the port of a slot that serves"));
         }
@@ -30,7 +31,7 @@ pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), Stri
 }
 
 /// Checks that no document by itself takes a server out that counts.
-pub(super) fn check_order(
+pub(super) fn check_command(
     before: &ClusterState,
     after: &ClusterState,
     command: &ClusterCommand,

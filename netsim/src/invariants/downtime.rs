@@ -3,12 +3,12 @@
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::permit::{Permit, PermitKind};
 
-use super::way_back::goes_back;
+use super::rollback::is_rolling_back;
 use crate::run::mesh::group;
 
 /// Checks the permits that one entry has granted.
 pub(super) fn check(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
-    let Some(state) = after.groups().get(&group()).filter(|_| !goes_back(after)) else {
+    let Some(state) = after.groups().get(&group()).filter(|_| !is_rolling_back(after)) else {
         return Ok(());
     };
     let is_allowed = state.policy.max_unavailable.allow_downtime

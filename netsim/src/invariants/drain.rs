@@ -15,10 +15,10 @@ use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{DRAIN_TIMEOUT, group};
 
 /// Time for which a holder must wait for news of the balancer.
-const BLIND_AFTER: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Age from which a state of the balancer can no longer be on its way to a holder.
-const OUTDATED_AFTER: Duration = Duration::from_secs(15);
+const STATUS_DELIVERY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Drains, and their effect on the balancer.
 #[derive(Debug, Default)]
@@ -26,18 +26,20 @@ pub(super) struct Drains {
     /// Start of each host's last drain, by its own clock.
     begun: BTreeMap<(Host, Slot), Instant>,
     /// Last time at which the balancer sent nothing to each host.
-    cut_off: BTreeMap<(Host, Slot), Instant>,
+    last_without_traffic: BTreeMap<(Host, Slot), Instant>,
 }
 
 impl Drains {
     /// Records that the balancer sends nothing to a server.
-    pub(super) fn cut_off(&mut self, now: Instant, server: (Host, Slot)) {
-        self.cut_off.insert(server, now);
+    pub(super) fn record_no_traffic(&mut self, now: Instant, server: (Host, Slot)) {
+        self.last_without_traffic.insert(server, now);
     }
 
     /// Returns whether no reading on its way can show that the balancer sends nothing to a server.
     pub(super) fn is_sent_to(&self, now: Instant, server: (Host, Slot)) -> bool {
-        self.cut_off.get(&server).is_none_or(|at| now.since(*at) > OUTDATED_AFTER)
+        self.last_without_traffic
+            .get(&server)
+            .is_none_or(|at| now.since(*at) > STATUS_DELIVERY_DELAY_MAX)
     }
 
     /// Checks an action that the agent of `host` is about to take.
@@ -54,14 +56,15 @@ impl Drains {
                 && machine.instance(slot).is_ready());
         let server = (host, if machine.shares_socket() { Slot::First } else { slot });
         let is_sent_to = self.is_sent_to(now, server);
-        let now = machine.local(now);
+        let now = machine.local_time(now);
         if *action == ServiceAction::Balance(BalancerInstruction::Drain) {
             self.begun.insert(server, now);
         }
         let known =
             machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
         let is_watched = known.is_some_and(|group| !group.watchers.is_empty());
-        let is_early = self.begun.get(&server).is_some_and(|since| now.since(*since) < BLIND_AFTER);
+        let is_early =
+            self.begun.get(&server).is_some_and(|since| now.since(*since) < STATUS_TIMEOUT);
         if stops && is_watched && is_early && is_sent_to {
             return Err(format!(
                 "rule Drain: host {host} stops, and the balancer still sends to it"

@@ -11,7 +11,7 @@ use crate::run::mesh::{EPOCH, group};
 pub(crate) const WINDOW: &str = "Fri 08:02..Fri 08:04";
 
 /// The same window in seconds since 1970, so that the check needs no calendar.
-const SECONDS: Range<u64> = EPOCH + 120..EPOCH + 240;
+const WINDOW_UNIX_SECONDS: Range<u64> = EPOCH + 120..EPOCH + 240;
 
 /// Checks the change by one entry, which has the time `at`.
 pub(super) fn check(
@@ -26,11 +26,11 @@ pub(super) fn check(
     let Some(rollout) = new.active().filter(|it| !old.completed.contains(&it.release)) else {
         return Ok(());
     };
-    let goes_on = old.active().is_none_or(|last| {
+    let advances = old.active().is_none_or(|last| {
         (rollout.stage, rollout.has_switched()) > (last.stage, last.has_switched())
             && !last.promoted
     });
-    if goes_on && !old.policy.freeze.is_empty() && SECONDS.contains(&at.0) {
+    if advances && !old.policy.freeze.is_empty() && WINDOW_UNIX_SECONDS.contains(&at.0) {
         return Err(format!(
             "rule Freeze: {} begins stage {} at {at:?}",
             rollout.id, rollout.stage

@@ -5,7 +5,7 @@ use baton_base::time::Instant;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::gate::GatedStage;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::run::mesh::group;
 
 /// Part of the soak that must be over by the clock of the simulation. Clocks of hosts drift.
@@ -13,23 +13,23 @@ const SOAK_PERMILLE: u32 = 999;
 
 /// Stage of the newest log, and what was measured of it.
 #[derive(Debug, Default)]
-pub(super) struct Gates {
+pub(super) struct GateHistory {
     /// Stage whose gates are measured, and the time since which all its servers run the release.
     stage: Option<(GatedStage, Instant)>,
     /// Start of the last measurement that the release has passed in this stage.
     passed: Option<Instant>,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Records that the release passes, by a measurement that began at `begun`.
-    pub(crate) fn gate_passes(&mut self, stage: GatedStage, begun: Instant) {
+    pub(crate) fn record_gate_passed(&mut self, stage: GatedStage, begun: Instant) {
         if self.gates.stage.is_some_and(|(current, _)| current == stage) {
             self.gates.passed = self.gates.passed.max(Some(begun));
         }
     }
 }
 
-impl Gates {
+impl GateHistory {
     /// Follows the log from one entry to the next, and checks a change of the stage.
     pub(super) fn follow(
         &mut self,
@@ -63,8 +63,8 @@ impl Gates {
             return Ok(());
         };
         let (id, stage, needs_none, policy) = old;
-        let goes_on = new.0 == id && new.1 > stage;
-        if !goes_on || needs_none || policy.gates.is_empty() {
+        let advances = new.0 == id && new.1 > stage;
+        if !advances || needs_none || policy.gates.is_empty() {
             return Ok(());
         }
         let soaked = self.stage.map(|(_, since)| since.after(policy.soak * SOAK_PERMILLE / 1000));

@@ -8,9 +8,9 @@ use baton_base::time::Instant;
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::slot::Slot;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
-use crate::host::service::AgentAnswer;
+use crate::host::service::AgentResponse;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::{BALANCER_DELAY, group};
 
@@ -27,9 +27,9 @@ pub(super) struct InstanceHistory {
     pub(super) last_proof: Option<(ReleaseId, Instant)>,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Updates the history of the instances of `host`.
-    pub(super) fn note_instances(&mut self, now: Instant, machine: &SimulatedHost, host: Host) {
+    pub(super) fn record_instances(&mut self, now: Instant, machine: &SimulatedHost, host: Host) {
         if machine.side_by_side().is_none() || self.newest.groups().is_empty() {
             return;
         }
@@ -37,11 +37,13 @@ impl Judge {
             let min_healthy = self.min_healthy(machine.instance(slot).release());
             let (instance, history) =
                 (machine.instance(slot), self.instances.entry((host, slot)).or_default());
-            if history.process != instance.number {
-                (history.process, history.proven) = (instance.number, None);
+            if history.process != instance.process_number {
+                (history.process, history.proven) = (instance.process_number, None);
             }
-            let ready =
-                self.standing.get(&(host, slot)).and_then(|it| it.ready_for(machine.local(now)));
+            let ready = self
+                .readiness
+                .get(&(host, slot))
+                .and_then(|it| it.ready_for(machine.local_time(now)));
             if let Some(release) =
                 instance.release().filter(|_| ready.is_some_and(|it| it + SLACK >= min_healthy))
             {
@@ -50,12 +52,12 @@ impl Judge {
         }
     }
 
-    fn proven(&self, host: Host, slot: Slot) -> Option<ReleaseId> {
+    fn proven_release(&self, host: Host, slot: Slot) -> Option<ReleaseId> {
         self.instances.get(&(host, slot))?.proven
     }
 
     /// Checks a server to which the balancer sends.
-    pub(crate) fn reached(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
+    pub(crate) fn check_traffic_target(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
         let instance = machine.instance(slot);
         if instance.is_hidden && instance.is_ready() && !machine.shares_socket() {
             self.fail(&format!("rule Handover: the balancer sends to the spare of host {host}"));
@@ -71,8 +73,10 @@ impl Judge {
     ) -> Result<(), String> {
         let slot = machine.spare.slot;
         let is_long = |ready| ready + SLACK >= self.min_healthy(Some(release));
-        let ready =
-            self.standing.get(&(host, slot)).and_then(|it| it.ready_for(machine.local(self.now)));
+        let ready = self
+            .readiness
+            .get(&(host, slot))
+            .and_then(|it| it.ready_for(machine.local_time(self.now)));
         let last = self.instances.get(&(host, slot)).and_then(|it| it.last_proof);
         if ready.is_some_and(is_long) || last.is_some_and(|(proven, _)| proven == release) {
             return Ok(());
@@ -97,7 +101,7 @@ impl Judge {
         if enters
             && instance.is_hidden
             && instance.release().is_some()
-            && self.proven(host, slot).is_none()
+            && self.proven_release(host, slot).is_none()
             && !machine.restored
         {
             return Err(format!(
@@ -110,16 +114,16 @@ impl Judge {
         let other = machine.instance(slot.other());
         let known =
             machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
-        let told = self
-            .standing
+        let up_for = self
+            .readiness
             .get(&(host, other.slot))
-            .and_then(|it| it.up_for(machine.local(self.now)));
+            .and_then(|it| it.up_for(machine.local_time(self.now)));
         let is_seen = match known.is_some_and(|group| !group.watchers.is_empty()) {
             _ if machine.shares_socket() => !other.is_hidden,
-            true => !other.unseen || self.silence.excuses(self.now),
-            false => told.is_some_and(|told| told + SLACK >= BALANCER_DELAY),
+            true => !other.awaits_traffic || self.balancer_outage.excuses(self.now),
+            false => up_for.is_some_and(|up_for| up_for + SLACK >= BALANCER_DELAY),
         };
-        if is_seen && self.proven(host, other.slot).is_some() {
+        if is_seen && self.proven_release(host, other.slot).is_some() {
             return Ok(());
         }
         Err(format!(
@@ -143,7 +147,7 @@ impl Judge {
         ) && slot == spare.slot
             && spare.serves()
             && !spare.is_hidden
-            && (spare.answer == AgentAnswer::Up
+            && (spare.agent_response == AgentResponse::Up
                 || machine.shares_socket()
                 || self.drains.is_sent_to(self.now, (host, slot)))
             && known.is_none_or(|cluster| !cluster.is_in_maintenance(machine.config.node))

@@ -7,13 +7,13 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
-use super::{Judge, cap};
+use super::{InvariantChecker, cap};
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
-impl Judge {
-    pub(crate) fn slept(
+impl InvariantChecker {
+    pub(crate) fn record_sleep(
         &mut self,
         now: Instant,
         machine: &SimulatedHost,
@@ -21,19 +21,22 @@ impl Judge {
         by: Duration,
     ) {
         for slot in machine.slots() {
-            self.standing.entry((host, slot)).or_default().slept(by, machine.local(now));
+            self.readiness
+                .entry((host, slot))
+                .or_default()
+                .record_sleep(by, machine.local_time(now));
         }
     }
 
     /// Records that the daemon of `host` is silent.
-    pub(crate) fn silent(&mut self, now: Instant, host: Host) {
+    pub(crate) fn record_unreachable(&mut self, now: Instant, host: Host) {
         if let Some(node) = self.nodes.get(&host) {
-            self.unproven.entry(*node).or_insert(now);
+            self.unproven_since.entry(*node).or_insert(now);
         }
     }
 
     /// Updates which directions of the network are blocked.
-    pub(crate) fn ways(&mut self, blocked: BTreeSet<(Host, Host)>) {
+    pub(crate) fn set_blocked_directions(&mut self, blocked: BTreeSet<(Host, Host)>) {
         let now = self.now;
         self.blocked.retain(|way, _| blocked.contains(way));
         for way in blocked {
@@ -42,36 +45,41 @@ impl Judge {
     }
 
     /// Records whether the service of `host` serves, and whether its node can be proven available.
-    pub(super) fn note_downs(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
+    pub(super) fn record_availability(
+        &mut self,
+        now: Instant,
+        hosts: &[SimulatedHost],
+        host: Host,
+    ) {
         let Some(machine) = hosts.get(host) else { return };
         for slot in machine.slots() {
-            self.standing
+            self.readiness
                 .entry((host, slot))
                 .or_default()
-                .note(machine.local(now), machine.instance(slot));
+                .update(machine.local_time(now), machine.instance(slot));
         }
-        self.note_instances(now, machine, host);
+        self.record_instances(now, machine, host);
         let node = machine.config.node;
         self.nodes.insert(host, node);
         if machine.service.serves() {
             self.down_since.remove(&node);
-            self.serving.entry(host).or_insert(now);
+            self.serving_since.entry(host).or_insert(now);
         } else {
             self.down_since.entry(node).or_insert(now);
-            self.serving.remove(&host);
+            self.serving_since.remove(&host);
         }
-        if machine.service.serves() && machine.daemon.is_some() && machine.stopped.is_none() {
-            self.unproven.remove(&node);
+        if machine.service.serves() && machine.daemon.is_some() && machine.suspended.is_none() {
+            self.unproven_since.remove(&node);
         } else {
-            self.unproven.entry(node).or_insert(now);
+            self.unproven_since.entry(node).or_insert(now);
         }
     }
 
     /// Records the cap and the members that count, for later checks.
-    pub(super) fn remember(&mut self, now: Instant) {
+    pub(super) fn record_cap(&mut self, now: Instant) {
         let limit = cap::limit(&self.newest);
-        if self.limits.last().is_none_or(|(_, last)| *last != limit) {
-            self.limits.push((now, limit));
+        if self.cap_history.last().is_none_or(|(_, last)| *last != limit) {
+            self.cap_history.push((now, limit));
         }
         let group = self.newest.groups().get(&group());
         let counted = group.into_iter().flat_map(|it| it.counted()).collect_set();
@@ -87,9 +95,9 @@ impl Judge {
     }
 
     /// Returns the highest cap within the last `window`.
-    pub(super) fn limit_of_late(&self, now: Instant, window: Duration) -> u32 {
+    pub(super) fn highest_recent_limit(&self, now: Instant, window: Duration) -> u32 {
         let mut most = 0;
-        for (at, limit) in self.limits.iter().rev() {
+        for (at, limit) in self.cap_history.iter().rev() {
             most = most.max(*limit);
             if now.since(*at) > window {
                 break;

@@ -11,7 +11,7 @@ use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::monitor::event::EventKind;
 use baton_rollout::monitor::observer::Observer;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
@@ -22,7 +22,7 @@ const LAG_MAX: u64 = 120;
 
 /// Real fate of all runs, each by its time.
 #[derive(Debug, Default)]
-pub(super) struct Runs {
+pub(super) struct JobHistory {
     started: BTreeMap<u64, Host>,
     succeeded: BTreeSet<u64>,
     /// Runs that the log has passed, and of which people have heard nothing yet.
@@ -40,9 +40,9 @@ fn minutes(first: u64, last: u64) -> impl Iterator<Item = u64> {
     (first.div_ceil(60)..=last / 60).map(|minute| minute * 60)
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks a run that `host` is about to start.
-    pub(crate) fn job_starts(&mut self, hosts: &[SimulatedHost], host: Host, id: &RunId) {
+    pub(crate) fn check_job_start(&mut self, hosts: &[SimulatedHost], host: Host, id: &RunId) {
         let due = id.due.0;
         self.runs.left_out.remove(&due);
         if let Some(earlier) = self.runs.started.insert(due, host) {
@@ -52,7 +52,7 @@ impl Judge {
         }
         // Whoever removes a server says that it is gone.
         let is_running = |machine: &SimulatedHost| {
-            machine.run.as_ref().is_some_and(|run| run.outcome.is_none())
+            machine.job_run.as_ref().is_some_and(|run| run.outcome.is_none())
                 && !self.newest.removed().contains_key(&machine.config.node)
         };
         if let Some(other) = hosts.iter().position(is_running) {
@@ -63,8 +63,8 @@ impl Judge {
     }
 
     /// Records how the run of a host has really ended.
-    pub(crate) fn job_ends(&mut self, machine: &SimulatedHost, host: Host) {
-        let Some(run) = &machine.run else { return };
+    pub(crate) fn record_job_end(&mut self, machine: &SimulatedHost, host: Host) {
+        let Some(run) = &machine.job_run else { return };
         if run.outcome == Some(TaskOutcome::Succeeded) {
             self.runs.succeeded.insert(run.id.due.0);
         }
@@ -89,7 +89,7 @@ impl Judge {
     }
 }
 
-impl Runs {
+impl JobHistory {
     /// Follows the log from `before` to `after`.
     ///
     /// # Errors
@@ -107,18 +107,18 @@ impl Runs {
             self.left_out.extend(Some(due).filter(|due| !self.started.contains_key(due)));
         }
         let events = Observer::new(before, UnixTime(0)).observe_log(after, UnixTime(0));
-        let is_told = |kind, due: u64| {
-            events.iter().any(|it| it.kind == kind && it.key.ends_with(&format!("/{due}")))
+        let is_reported = |kind, due: u64| {
+            events.iter().any(|event| event.kind == kind && event.key.ends_with(&format!("/{due}")))
         };
         for past in job.past.iter().filter(|past| past.index > before.applied()) {
             let due = past.due.0;
             let (is_true, last) = match &past.result {
                 RunResult::Ended(_, TaskOutcome::Succeeded) => (self.succeeded.contains(&due), due),
-                RunResult::Ended(..) => (is_told(EventKind::JobFailed, due), due),
-                RunResult::Skipped => (is_told(EventKind::JobSkipped, due), due),
+                RunResult::Ended(..) => (is_reported(EventKind::JobFailed, due), due),
+                RunResult::Skipped => (is_reported(EventKind::JobSkipped, due), due),
                 RunResult::Missed(missed) => {
                     let none_ran = self.started.range(due..=missed.until.0).next().is_none();
-                    (none_ran && is_told(EventKind::JobMissed, due), missed.until.0)
+                    (none_ran && is_reported(EventKind::JobMissed, due), missed.until.0)
                 }
             };
             if !is_true {

@@ -9,16 +9,17 @@ use baton_base::time::Instant;
 use baton_protocol::wire::Message;
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Time for which the leader may not know that a member has gone back: its last report may be this old, and was on its way before.
-const UNNOTICED_FOR: Duration = HEALTH_REPORT_AGE_MAX.saturating_add(Duration::from_secs(1));
+const DOWNGRADE_DETECTION_DELAY: Duration =
+    HEALTH_REPORT_AGE_MAX.saturating_add(Duration::from_secs(1));
 
-impl Judge {
+impl InvariantChecker {
     /// Records a command that was written to a disk for the first time. If it raises the level, no member may be behind.
-    pub(super) fn level_decided(
+    pub(super) fn check_level_raise(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
@@ -32,7 +33,7 @@ impl Judge {
         let is_behind = |machine: &SimulatedHost| {
             self.newest.members().contains_key(&machine.config.node)
                 && machine.config.level < level
-                && now.since(machine.installed_at) > UNNOTICED_FOR
+                && now.since(machine.installed_at) > DOWNGRADE_DETECTION_DELAY
         };
         if let Some(host) = hosts.iter().position(is_behind) {
             self.fail(&format!(
@@ -42,7 +43,7 @@ impl Judge {
     }
 
     /// Checks that a batch has nothing that a daemon of the mesh's level cannot read.
-    pub(super) fn check_stored_forms(&mut self, host: Host, batch: &WriteBatch) {
+    pub(super) fn check_stored_formats(&mut self, host: Host, batch: &WriteBatch) {
         // A snapshot begins with a length. The same state is checked where it is kept by itself.
         let frames = batch.writes.iter().filter(|(key, _)| *key != DiskKey::Snapshot);
         for (key, frame) in frames.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
@@ -55,7 +56,7 @@ impl Judge {
     }
 
     /// Checks that a node asks for nothing above the mesh's level, except for its rise.
-    pub(super) fn check_sent_form(&mut self, host: Host, frame: &[u8], message: &Message) {
+    pub(super) fn check_sent_format(&mut self, host: Host, frame: &[u8], message: &Message) {
         let Message::Propose(signed) = message else { return };
         let raises = || signed.statement().is_ok_and(|it| it.command.new_level().is_some());
         if Level::for_frame(frame) > self.decided_level && !raises() {

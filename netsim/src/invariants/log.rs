@@ -14,36 +14,37 @@ use baton_rollout::cluster::permit::{Permit, PermitPhase};
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::{
-    Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, site, way_back,
+    InvariantChecker, assets, availability, cap, closing, first_alone, freeze, maintenance,
+    operators, rollback, site,
 };
 use crate::engine::event::Host;
-use crate::faults::triggered_actions::Moment;
+use crate::faults::triggered_actions::TriggerEvent;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 /// Situation in which a command was first written to a disk.
 #[derive(Clone)]
-pub(super) struct Decided {
+pub(super) struct DecisionContext {
     pub(super) at: Instant,
     /// Nodes that counted, and that the leader could not prove available.
     pub(super) unproven: BTreeSet<NodeId>,
 }
 
 /// Committed command, with the situation in which it was decided.
-pub(super) struct Committed<'a> {
-    pub(super) decided: Option<Decided>,
+pub(super) struct CommittedCommand<'a> {
+    pub(super) decided: Option<DecisionContext>,
     pub(super) verified: &'a VerifiedCommand,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Follows the log after a host has handled an input, but before its outputs take effect: the host acts by what its
     /// log says now.
-    pub(crate) fn follow(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
+    pub(crate) fn follow_log(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let daemon = hosts.get(host).and_then(|machine| machine.daemon.as_ref());
         if self.sampled {
             return self.follow_permits(now, daemon);
         }
-        self.silence.follow_leaders(now, &hosts[host..=host]);
+        self.balancer_outage.record_bypass(now, &hosts[host..=host]);
         if let Some(daemon) = daemon
             && daemon.cluster().applied() > self.newest.applied()
         {
@@ -76,46 +77,46 @@ impl Judge {
             return;
         }
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
-        self.level_decided(now, hosts, &verified);
+        self.check_level_raise(now, hosts, &verified);
         let Some(machine) = hosts.get(host) else { return };
         let leads = machine.daemon.as_ref().is_some_and(Node::is_leader);
-        let weighs = matches!(
+        let needs_health_reports = matches!(
             verified.command,
             ClusterCommand::Decide(_)
                 | ClusterCommand::GrantMaintenance(_)
                 | ClusterCommand::Begin { .. }
         );
-        let unproven = if weighs {
-            evidence::unproven(self, now, hosts, leads.then_some(host))
+        let unproven = if needs_health_reports {
+            availability::unproven_nodes(self, now, hosts, leads.then_some(host))
         } else {
             BTreeSet::new()
         };
-        let decided = Decided { at: now, unproven };
+        let decided = DecisionContext { at: now, unproven };
         self.decided.entry(index).or_default().push((bytes.to_vec(), decided));
         // A leader proposes its own commands without a frame. They are seen here, on the first disk that has them.
         let own = |machine: &SimulatedHost| {
             machine.config.node == verified.by
                 && machine.daemon.as_ref().is_some_and(Node::is_leader)
         };
-        let Some((asker, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
+        let Some((proposer, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
             return;
         };
         // The leader may have made its proof before its slow disk wrote it, and the service may have changed since.
         // Such a proof is recorded without a check.
-        let standing = self.standing.get(&(asker, machine.service.slot));
-        let late = standing.is_some_and(|it| it.has_just_gone(machine.local(now)));
+        let readiness = self.readiness.get(&(proposer, machine.service.slot));
+        let late = readiness.is_some_and(|it| it.went_down_recently(machine.local_time(now)));
         match &verified.command {
             ClusterCommand::Close { permit, incarnation, proof }
-                if late || self.proofs.was_said(verified.by, *permit, *incarnation, proof) =>
+                if late || self.proofs.contains(verified.by, *permit, *incarnation, proof) =>
             {
-                self.proofs.said(verified.by, *permit, *incarnation, proof);
+                self.proofs.record(verified.by, *permit, *incarnation, proof);
             }
-            command => self.proposed(now, machine, asker, command),
+            command => self.on_proposal(now, machine, proposer, command),
         }
     }
 
     /// Returns the situation in which the entry committed at `index` was first written.
-    fn decided_at(&self, index: LogIndex, bytes: &[u8]) -> Option<Decided> {
+    fn decision_context(&self, index: LogIndex, bytes: &[u8]) -> Option<DecisionContext> {
         let all = self.decided.get(&index)?;
         all.iter().find(|(written, _)| written == bytes).map(|(_, it)| it.clone())
     }
@@ -125,10 +126,10 @@ impl Judge {
         let next = self.newest.applied().next();
         let mut entries = daemon.replica().entries_after(self.newest.applied()).peekable();
         if entries.peek().is_none_or(|(first, _)| *first != next) {
-            return self.skip(now, hosts, daemon.cluster());
+            return self.skip_to_state(now, hosts, daemon.cluster());
         }
         for (index, entry) in entries {
-            self.step(now, hosts, *index, entry);
+            self.apply_entry(now, hosts, *index, entry);
         }
         if self.newest != *daemon.cluster() {
             let applied = self.newest.applied();
@@ -137,13 +138,13 @@ impl Judge {
     }
 
     /// Adopts a state without its entries, which were too many at once to be kept.
-    fn skip(&mut self, now: Instant, hosts: &[SimulatedHost], cluster: &ClusterState) {
+    fn skip_to_state(&mut self, now: Instant, hosts: &[SimulatedHost], cluster: &ClusterState) {
         self.answers.skip(self.newest.applied(), cluster.applied());
         let before = core::mem::replace(&mut self.newest, cluster.clone());
-        self.moved_on(now, hosts, &before, None);
+        self.check_transition(now, hosts, &before, None);
     }
 
-    fn step(
+    fn apply_entry(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
@@ -153,34 +154,39 @@ impl Judge {
         let before = self.newest.clone();
         let applied = self.newest.apply(index, entry);
         let CommittedEntry::Command(bytes) = entry else {
-            return self.moved_on(now, hosts, &before, None);
+            return self.check_transition(now, hosts, &before, None);
         };
-        let decided = self.decided_at(index, bytes);
+        let decided = self.decision_context(index, bytes);
         self.decided = self.decided.split_off(&index);
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check(operators::check(&verified, &applied));
         self.check(super::ownership::check(&before, &self.newest, &verified));
-        self.check(super::documents::check_order(&before, &self.newest, &verified.command));
+        self.check(super::documents::check_command(&before, &self.newest, &verified.command));
         self.check(freeze::check(&before, &self.newest, verified.at));
         self.check(maintenance::check_reboot(&before, hosts, &verified, &applied));
-        self.moved_on(now, hosts, &before, Some(&Committed { decided, verified: &verified }));
-        self.answers.committed(verified, applied);
+        self.check_transition(
+            now,
+            hosts,
+            &before,
+            Some(&CommittedCommand { decided, verified: &verified }),
+        );
+        self.answers.record_commit(verified, applied);
     }
 
     /// Checks the change from `before` to the newest state, by `entry`.
-    fn moved_on(
+    fn check_transition(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
         before: &ClusterState,
-        entry: Option<&Committed<'_>>,
+        entry: Option<&CommittedCommand<'_>>,
     ) {
         self.restarts.follow(now, &self.newest);
-        self.moments.extend(news(before, &self.newest));
-        self.remember(now);
-        self.rollbacks.note(now, before);
-        self.rollbacks.note(now, &self.newest);
-        self.check(way_back::check_correction(before, &self.newest));
+        self.trigger_events.extend(trigger_events(before, &self.newest));
+        self.record_cap(now);
+        self.rollbacks.record(now, before);
+        self.rollbacks.record(now, &self.newest);
+        self.check(rollback::check_correction(before, &self.newest));
         let watched = self.watch.follow(now, before, &self.newest);
         self.check(watched);
         self.collect_begun(&self.newest.clone());
@@ -205,7 +211,7 @@ impl Judge {
             self.check(self.check_absence(hosts, before, entry));
         }
         let mut results =
-            vec![cap::grown(before, &self.newest), first::goes_alone(before, &self.newest)];
+            vec![cap::check_growth(before, &self.newest), first_alone::check(before, &self.newest)];
         for permit in before.permits().values() {
             if self.newest.permits().contains_key(&permit.id) {
                 continue;
@@ -225,10 +231,10 @@ impl Judge {
                 results.push(closing::check(self, hosts, permit, entry));
             }
         }
-        results.push(cap::voters_stay(before, &self.newest));
-        results.push(cap::ground_truth(&self.newest, hosts, &self.fenced, &self.returning));
-        results.push(evidence::check(self, now, hosts, before, entry));
-        results.push(self.seats.check(&self.newest));
+        results.push(cap::check_voter_majority(before, &self.newest));
+        results.push(cap::check_ground_truth(&self.newest, hosts, &self.fenced, &self.returning));
+        results.push(availability::check(self, now, hosts, before, entry));
+        results.push(self.elections.check(&self.newest));
         for result in results {
             self.check(result);
         }
@@ -245,40 +251,40 @@ impl Judge {
 }
 
 /// Returns the events between two states of the log.
-fn news(before: &ClusterState, after: &ClusterState) -> Vec<Moment> {
-    let mut news = Vec::new();
+fn trigger_events(before: &ClusterState, after: &ClusterState) -> Vec<TriggerEvent> {
+    let mut events = Vec::new();
     for permit in after.permits().values() {
         let old = before.permits().get(&permit.id);
         if old.is_none() {
-            news.push(Moment::Granted(permit.node));
+            events.push(TriggerEvent::Granted(permit.node));
         }
         if permit.has_begun() && !old.is_some_and(Permit::has_begun) {
-            news.push(Moment::Begun(permit.node));
+            events.push(TriggerEvent::Begun(permit.node));
         }
         if permit.failure().is_some() && old.is_none_or(|old| old.failure().is_none()) {
-            news.push(Moment::Failed(permit.node));
+            events.push(TriggerEvent::Failed(permit.node));
         }
     }
     let gone = before.permits().values().filter(|it| !after.permits().contains_key(&it.id));
-    news.extend(gone.map(|permit| Moment::Closed(permit.node)));
+    events.extend(gone.map(|permit| TriggerEvent::Closed(permit.node)));
     let last = |cluster: &ClusterState| {
         cluster.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
     };
     if last(after) > last(before) {
-        news.push(Moment::Created);
+        events.push(TriggerEvent::Created);
     }
     let switch = |cluster: &ClusterState| cluster.groups().get(&group())?.active()?.switch;
     if switch(after).is_some() && switch(before).is_some() && switch(after) != switch(before) {
-        news.push(Moment::Switched);
+        events.push(TriggerEvent::Switched);
     }
     if after.level() > before.level() && before.mesh().is_some() {
-        news.push(Moment::LevelRaised);
+        events.push(TriggerEvent::LevelRaised);
     }
     let is_new = |id: &RunId| before.open_runs().all(|(earlier, _)| earlier != *id);
     let assigned = after.open_runs().filter(|(id, _)| is_new(id));
-    news.extend(assigned.map(|(_, run)| Moment::JobAssigned(run.node)));
+    events.extend(assigned.map(|(_, run)| TriggerEvent::JobAssigned(run.node)));
     if after.voters() != before.voters() {
-        news.push(Moment::Voters);
+        events.push(TriggerEvent::Voters);
     }
-    news
+    events
 }

@@ -8,14 +8,19 @@ use baton_rollout::cluster::maintenance::WorkState;
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
-impl Judge {
+impl InvariantChecker {
     /// Records that a person begins to work on `host`, because its daemon says that nobody uses the server.
-    pub(crate) fn work_begins(&mut self, machine: &SimulatedHost, host: Host, permit: PermitId) {
-        self.works.insert(permit);
+    pub(crate) fn record_work_start(
+        &mut self,
+        machine: &SimulatedHost,
+        host: Host,
+        permit: PermitId,
+    ) {
+        self.work_permits.insert(permit);
         if machine.service.serves() || (machine.spare.serves() && !machine.shares_socket()) {
             self.fail(&format!(
                 "rule Closing (maintenance): the work on host {host} begins while it serves"
@@ -51,24 +56,24 @@ pub(super) fn check_reboot(
 
 /// Checks an action that the agent of `host` is about to take.
 pub(super) fn check(
-    judge: &Judge,
+    checker: &InvariantChecker,
     machine: &SimulatedHost,
     host: Host,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let permit = judge.newest.permit_of(machine.config.node);
+    let permit = checker.newest.permit_of(machine.config.node);
     let worked_on = permit.filter(|permit| {
-        let goes_on = permit.maintenance().is_some_and(|it| {
+        let is_ongoing = permit.maintenance().is_some_and(|maintenance| {
             // A server that is to reboot is out until it has, whatever the log says.
-            let reboots =
-                it.ends_boot == Some(machine.config.boot) && it.state == WorkState::Succeeded;
-            reboots || !it.state.is_over()
+            let reboots = maintenance.ends_boot == Some(machine.config.boot)
+                && maintenance.state == WorkState::Succeeded;
+            reboots || !maintenance.state.is_over()
         });
         // Before the log arrives, a disk from an older image cannot know of the maintenance: see docs/safety.md.
         let daemon = machine.daemon.as_ref();
         let can_know = !machine.restored
             || daemon.is_some_and(|daemon| daemon.cluster().permits().contains_key(&permit.id));
-        goes_on && can_know && judge.works.contains(&permit.id)
+        is_ongoing && can_know && checker.work_permits.contains(&permit.id)
     });
     match worked_on {
         Some(permit) if *action == ServiceAction::Balance(BalancerInstruction::Up) => Err(format!(

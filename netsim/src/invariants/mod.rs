@@ -6,8 +6,8 @@
 
 mod admission;
 mod agreement;
-mod answers;
 mod assets;
+mod availability;
 mod canary;
 pub(crate) mod cap;
 mod closing;
@@ -15,9 +15,9 @@ pub(crate) mod dead_balancer;
 mod documents;
 mod downtime;
 mod drain;
-mod durable;
-mod evidence;
-mod first;
+mod durability;
+mod elections;
+mod first_alone;
 mod follow;
 pub(crate) mod freeze;
 mod gates;
@@ -37,17 +37,17 @@ mod presence;
 mod proofs;
 mod publishers;
 mod repetition;
-mod seats;
+mod responses;
+mod rollback;
 pub(crate) mod settings;
 pub(crate) mod shutdown;
 mod site;
-mod steps;
 mod switch;
 mod tasks;
+mod two_steps;
 pub(crate) mod users;
 mod warm_up;
 mod watch;
-mod way_back;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,31 +68,31 @@ use baton_rollout::cluster::signed_command::CommandEnvelope;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::Host;
-use crate::faults::triggered_actions::Moment;
+use crate::faults::triggered_actions::TriggerEvent;
 use crate::host::simulated_host::SimulatedHost;
-use crate::report::restarts::Restarts;
+use crate::report::restarts::RestartTracker;
 use crate::report::trace::Trace;
 use crate::run::mesh::group;
-use log::Decided;
+use log::DecisionContext;
 
 /// Committed `Begin`: node, incarnation and nonce.
-type Begun = (NodeId, Incarnation, Nonce);
+type CommittedBegin = (NodeId, Incarnation, Nonce);
 
 #[derive(Default)]
-pub(crate) struct Judge {
+pub(crate) struct InvariantChecker {
     pub(crate) now: Instant,
-    broken: Option<String>,
+    violation: Option<String>,
     /// Run of the daemon and log index of each host at its last check.
-    seen: BTreeMap<Host, (u64, LogIndex)>,
-    states: agreement::States,
+    last_checked: BTreeMap<Host, (u64, LogIndex)>,
+    states: agreement::StateHistory,
     /// The most advanced state that any host has applied.
     newest: ClusterState,
     /// Highest level that an entry on any disk gives to the mesh, committed or not.
     decided_level: Level,
-    begun: BTreeMap<PermitId, BTreeSet<Begun>>,
-    steps: steps::Steps,
+    begun: BTreeMap<PermitId, BTreeSet<CommittedBegin>>,
+    steps: two_steps::BeginRequests,
     /// Requests of holders to close their permits.
-    proofs: proofs::Proofs,
+    proofs: proofs::CloseRequests,
     /// Permits that an operator has overridden.
     overridden: BTreeSet<PermitId>,
     /// Nodes that an operator has stated to be fenced.
@@ -100,52 +100,52 @@ pub(crate) struct Judge {
     /// Nodes whose maintenance has ended while they did not count, and whose service has not served since. If one counts again
     /// before that, it is down like any ill server.
     returning: BTreeSet<NodeId>,
-    limits: Vec<(Instant, u32)>,
+    cap_history: Vec<(Instant, u32)>,
     /// Start of each node's downtime. It never ends if the host has become another node.
     down_since: BTreeMap<NodeId, Instant>,
     /// Time since which the service or the daemon of each node is down, so that it cannot be proven available.
-    unproven: BTreeMap<NodeId, Instant>,
+    unproven_since: BTreeMap<NodeId, Instant>,
     /// Node that each host was at its last check.
     nodes: BTreeMap<Host, NodeId>,
     /// Time since which each direction of the network is blocked.
     blocked: BTreeMap<(Host, Host), Instant>,
-    serving: BTreeMap<Host, Instant>,
+    serving_since: BTreeMap<Host, Instant>,
     /// Recent readiness of each service.
-    standing: BTreeMap<(Host, Slot), proofs::Standing>,
+    readiness: BTreeMap<(Host, Slot), proofs::ReadinessHistory>,
     /// History of each instance on hosts with two slots.
     instances: BTreeMap<(Host, Slot), handover::InstanceHistory>,
     /// Time at which each command was first written to a disk, and so was decided, by log index. Another one may be
     /// committed there in the end.
-    decided: BTreeMap<LogIndex, Vec<(Vec<u8>, Decided)>>,
+    decided: BTreeMap<LogIndex, Vec<(Vec<u8>, DecisionContext)>>,
     counted_since: BTreeMap<NodeId, Instant>,
-    moments: Vec<Moment>,
+    trigger_events: Vec<TriggerEvent>,
     /// Permits under which a service was taken down.
-    moved: BTreeSet<PermitId>,
+    used_permits: BTreeSet<PermitId>,
     /// Permits under which people have begun to work on servers.
-    works: BTreeSet<PermitId>,
-    tasks: tasks::Tasks,
-    pub(crate) site: site::Site,
-    runs: jobs::Runs,
-    gates: gates::Gates,
-    weights: canary::Weights,
+    work_permits: BTreeSet<PermitId>,
+    tasks: tasks::TaskHistory,
+    pub(crate) site: site::SiteProgress,
+    runs: jobs::JobHistory,
+    gates: gates::GateHistory,
+    weights: canary::ObservedWeights,
     drains: drain::Drains,
-    pub(crate) users: users::Users,
-    rollbacks: way_back::Rollbacks,
-    silence: dead_balancer::Silence,
-    starts: presence::Starts,
-    watch: watch::Watch,
+    pub(crate) users: users::UserExperience,
+    rollbacks: rollback::RollbackHistory,
+    balancer_outage: dead_balancer::BalancerOutage,
+    starts: presence::DaemonStartTimes,
+    watch: watch::WatchStart,
     pub(crate) pushes: follow::Pushes,
     /// Release that no publisher has signed, once a liar has made it.
     pub(crate) forged: Option<ReleaseId>,
     /// Servers that an operator has admitted to the group's secrets.
     pub(crate) admitted: BTreeSet<NodeId>,
     /// Servers that have the group's own lines, or may start without them.
-    pub(crate) prepared: BTreeSet<NodeId>,
-    answers: answers::Ledger,
-    promises: durable::Promises,
-    seats: seats::Seats,
+    pub(crate) provisioned: BTreeSet<NodeId>,
+    answers: responses::ResponseLedger,
+    promises: durability::Promises,
+    elections: elections::ElectionHistory,
     /// Times of all permits, as the log has them.
-    pub(crate) restarts: Restarts,
+    pub(crate) restarts: RestartTracker,
     /// Whether only samples are checked, because the mesh is too large.
     pub(crate) sampled: bool,
     /// Log index of the last sample.
@@ -154,15 +154,15 @@ pub(crate) struct Judge {
     pub(crate) most_down: usize,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Returns the first property that did not hold.
-    pub(crate) fn broken(&self) -> Option<&str> {
-        self.broken.as_deref()
+    pub(crate) fn violation(&self) -> Option<&str> {
+        self.violation.as_deref()
     }
 
     pub(crate) fn fail(&mut self, reason: &str) {
-        if self.broken.is_none() {
-            self.broken = Some(reason.to_owned());
+        if self.violation.is_none() {
+            self.violation = Some(reason.to_owned());
         }
     }
 
@@ -177,27 +177,27 @@ impl Judge {
     }
 
     /// Checks a frame that `host` sends.
-    pub(crate) fn sent(&mut self, hosts: &[SimulatedHost], host: Host, frame: &[u8]) {
+    pub(crate) fn on_frame_sent(&mut self, hosts: &[SimulatedHost], host: Host, frame: &[u8]) {
         if self.sampled {
             return;
         }
-        let Some(message) = telling(frame) else { return };
+        let Some(message) = decode_relevant(frame) else { return };
         let Some(machine) = hosts.get(host) else { return };
-        self.check_sent_form(host, frame, &message);
-        let result = self.promises.sent(host, machine, &message);
+        self.check_sent_format(host, frame, &message);
+        let result = self.promises.check_message(host, machine, &message);
         self.check(result);
         if let Message::Propose(signed) = &message
             && let Ok(CommandEnvelope { command, .. }) = signed.statement()
         {
             if let ClusterCommand::Begin { permit, .. } = command {
-                self.restarts.asked(permit);
+                self.restarts.record_begin_request(permit);
             }
-            self.proposed(self.now, machine, host, &command);
+            self.on_proposal(self.now, machine, host, &command);
         }
     }
 
     /// Checks a command that `host` proposes to the leader, which may be itself.
-    fn proposed(
+    fn on_proposal(
         &mut self,
         now: Instant,
         machine: &SimulatedHost,
@@ -209,13 +209,13 @@ impl Judge {
         {
             return;
         }
-        self.steps.asked(machine.local(now), machine.config.node, command);
+        self.steps.record_request(machine.local_time(now), machine.config.node, command);
         if let ClusterCommand::Begin { permit, .. } = command
             && let Some(held) = self.newest.permits().get(permit)
             && !held.has_begun()
             && let Some(step) = held.step()
         {
-            let result = durable::asks(host, machine, &step.group, *permit);
+            let result = durability::check_begin_request(host, machine, &step.group, *permit);
             self.check(result);
         }
         if let ClusterCommand::Fail { reason, .. } = command {
@@ -225,12 +225,12 @@ impl Judge {
             let result = proofs::check(self, now, machine, host, *permit, proof);
             self.check(result);
             self.check(hooks::check_proof(host, machine, proof));
-            self.proofs.said(machine.config.node, *permit, *incarnation, proof);
+            self.proofs.record(machine.config.node, *permit, *incarnation, proof);
         }
     }
 
     /// Checks a batch that `host` writes.
-    pub(crate) fn written(
+    pub(crate) fn on_batch_written(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
@@ -245,26 +245,26 @@ impl Judge {
                 self.entry_written(now, hosts, host, *index, value);
             }
             if let (Some(permit), Some(machine)) =
-                (begun_in(key, value.as_deref()), hosts.get(host))
+                (begun_permit(key, value.as_deref()), hosts.get(host))
             {
-                let result = steps::written(self, machine, now, host, permit);
+                let result = two_steps::check_journal_write(self, machine, now, host, permit);
                 self.check(result);
             }
         }
-        self.check_stored_forms(host, batch);
+        self.check_stored_formats(host, batch);
     }
 
     /// Checks the disk of `host` when its daemon starts again.
-    pub(crate) fn found(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
+    pub(crate) fn on_daemon_start(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
         let voter = machine.daemon.as_ref().and_then(|daemon| daemon.voter()).map(Voter::id);
-        self.starts.0.insert(host, machine.local(now));
-        let result = self.promises.found(host, voter, machine.disk.kept());
+        self.starts.0.insert(host, machine.local_time(now));
+        let result = self.promises.check_disk_at_start(host, voter, machine.disk.voter_state());
         self.check(result);
         let incarnation = machine
             .daemon
             .as_ref()
-            .map(|daemon| daemon.agent().report(machine.local(now)).incarnation);
+            .map(|daemon| daemon.agent().report(machine.local_time(now)).incarnation);
         let known = self.newest.members().get(&machine.config.node).map(|it| it.incarnation);
         if incarnation.is_some() && incarnation <= known && !machine.restored {
             self.fail(&format!(
@@ -274,10 +274,10 @@ impl Judge {
     }
 
     /// Forgets the service of `host`, which is a new node from now on.
-    pub(crate) fn reborn(&mut self, host: Host) {
-        self.promises.reborn(host);
-        self.standing.retain(|(of, _), _| *of != host);
-        self.serving.remove(&host);
+    pub(crate) fn forget_host(&mut self, host: Host) {
+        self.promises.forget_host(host);
+        self.readiness.retain(|(of, _), _| *of != host);
+        self.serving_since.remove(&host);
     }
 
     /// Returns the last log index that any host has applied.
@@ -286,23 +286,33 @@ impl Judge {
     }
 
     /// Records the answer of `host` to a request made when the log ended at `since`.
-    pub(crate) fn answered(
+    pub(crate) fn on_response(
         &mut self,
         machine: &SimulatedHost,
         since: LogIndex,
         operation: &Operation,
-        answer: &Result<OperationResponse, OperationError>,
+        response: &Result<OperationResponse, OperationError>,
     ) {
         if let Some(daemon) = &machine.daemon
-            && !answers::lacks_right(machine.config.operator.as_ref(), operation, answer)
+            && !responses::is_missing_permission(
+                machine.config.operator.as_ref(),
+                operation,
+                response,
+            )
         {
-            self.answers.answered(machine.config.node, daemon.cluster(), since, operation, answer);
+            self.answers.record_response(
+                machine.config.node,
+                daemon.cluster(),
+                since,
+                operation,
+                response,
+            );
         }
     }
 
     /// Returns the log events since the last call.
-    pub(crate) fn moments(&mut self) -> Vec<Moment> {
-        core::mem::take(&mut self.moments)
+    pub(crate) fn take_trigger_events(&mut self) -> Vec<TriggerEvent> {
+        core::mem::take(&mut self.trigger_events)
     }
 
     /// Returns k of the group.
@@ -321,12 +331,12 @@ impl Judge {
         if !cluster.permits().is_empty() {
             self.most_down = self.most_down.max(down);
         }
-        let truth = cap::ground_truth(cluster, hosts, &self.fenced, &self.returning);
+        let truth = cap::check_ground_truth(cluster, hosts, &self.fenced, &self.returning);
         self.check(truth);
     }
 
     /// Checks a host after the outputs of an input have taken effect.
-    pub(crate) fn look(
+    pub(crate) fn check_host(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
@@ -336,43 +346,43 @@ impl Judge {
         if self.sampled {
             return;
         }
-        self.note_downs(now, hosts, host);
+        self.record_availability(now, hosts, host);
         let Some(machine) = hosts.get(host) else { return };
-        if !machine.service.taken {
+        if !machine.service.taken_down {
             self.returning.remove(&machine.config.node);
         }
         let Some(daemon) = &machine.daemon else { return };
         self.check(
             self.forged.map_or(Ok(()), |forged| publishers::check(host, machine, daemon, forged)),
         );
-        let seated = self.seats.leads(host, daemon);
-        self.check(seated);
+        let election_result = self.elections.check_single_leader(host, daemon);
+        self.check(election_result);
         let cluster = daemon.cluster();
         let seen = (machine.daemon_run, cluster.applied());
-        if self.seen.insert(host, seen) != Some(seen) {
+        if self.last_checked.insert(host, seen) != Some(seen) {
             match self.states.check(host, cluster) {
                 Ok(hash) => trace.content(now, 7, hash.as_ref().map_or(&[], |hash| &hash[..])),
                 Err(reason) => self.fail(&reason),
             }
             self.collect_begun(cluster);
         }
-        let told = self.answers.check(&self.newest);
-        self.check(told);
+        let responses_result = self.answers.check(&self.newest);
+        self.check(responses_result);
     }
 
     /// Checks a host whose service has changed.
-    pub(crate) fn service_changed(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
+    pub(crate) fn on_service_changed(&mut self, now: Instant, hosts: &[SimulatedHost], host: Host) {
         if self.sampled {
             return;
         }
-        self.note_downs(now, hosts, host);
-        let truth = cap::ground_truth(&self.newest, hosts, &self.fenced, &self.returning);
+        self.record_availability(now, hosts, host);
+        let truth = cap::check_ground_truth(&self.newest, hosts, &self.fenced, &self.returning);
         self.check(truth);
         self.check(canary::check_agent(&self.newest, host, &hosts[host]));
     }
 
     /// Checks an action that a host's agent is about to take.
-    pub(crate) fn acts(
+    pub(crate) fn on_service_action(
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
@@ -382,9 +392,9 @@ impl Judge {
     ) {
         let Some(machine) = hosts.get(host).filter(|_| !self.sampled) else { return };
         if let ServiceAction::Start { release } = action {
-            let result = durable::starts(host, machine, &group(), *release);
+            let result = durability::check_start(host, machine, &group(), *release);
             self.check(result);
-            let result = self.tasks.service_starts(&self.newest, host, *release);
+            let result = self.tasks.check_service_start(&self.newest, host, *release);
             self.check(result);
         }
         if !machine.shares_socket() {
@@ -400,13 +410,13 @@ impl Judge {
         if !group.is_some_and(|it| it.counts(machine.config.node)) {
             // A holder that returns from an absence takes its first step before it counts again.
             if matches!(action, ServiceAction::Start { .. }) {
-                let stepped = steps::check(self, machine, now, host, action);
+                let stepped = two_steps::check(self, machine, now, host, action);
                 self.check(stepped);
             }
             return;
         }
         if machine.side_by_side().is_some() {
-            self.note_instances(now, machine, host);
+            self.record_instances(now, machine, host);
             self.check(self.check_handover(machine, (host, slot), action));
             self.check(warm_up::check(machine, (host, slot), action));
             self.check(self.check_switch_step(machine, (host, slot), action));
@@ -420,7 +430,7 @@ impl Judge {
         if *action == ServiceAction::Stop && machine.service.is_out() && step.is_none() {
             return;
         }
-        let stepped = steps::check(self, machine, now, host, action);
+        let stepped = two_steps::check(self, machine, now, host, action);
         self.check(stepped);
         if !machine.service.is_disruptive(action) {
             return;
@@ -431,15 +441,15 @@ impl Judge {
         let admitted = admission::check(self, now, hosts, host);
         self.check(admitted);
         if let Some(permit) = site::service_permit(&self.newest, machine.config.node) {
-            let result = durable::moves(host, machine, permit);
-            self.moved.insert(permit.id);
+            let result = durability::check_take_down(host, machine, permit);
+            self.used_permits.insert(permit.id);
             self.check(result);
         }
     }
 }
 
 /// Returns the permit under which a node begins by writing this value.
-fn begun_in(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
+fn begun_permit(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
     match key {
         DiskKey::Journal(name) if *name == group() => {
             codec::decode::<Journal>(value?).ok()?.begun_permit()
@@ -451,7 +461,7 @@ fn begun_in(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
 
 /// Decodes the frames that the judge needs: applications, messages of voters, and proposals to the leader. Most frames
 /// are others, and cost nothing here.
-fn telling(frame: &[u8]) -> Option<Message> {
+fn decode_relevant(frame: &[u8]) -> Option<Message> {
     // The first byte is the version, the second one the variant.
     const APPLY: u8 = 1;
     const VOTER: u8 = 5;
@@ -469,14 +479,19 @@ mod tests {
     use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
 
     use super::*;
-    use crate::run::mesh::{Mesh, Voters};
-    use crate::run::shape::Shape;
+    use crate::run::mesh::{MeshFixture, TokenVoters};
+    use crate::run::shape::MeshShape;
 
     /// If the number of a variant changed, the judge would silently ignore its frames.
     #[test]
-    fn the_frames_that_the_judge_reads_are_those_that_it_means() {
+    fn checker_decodes_the_intended_message_variants() {
         let mut rng = Rng::new(1);
-        let config = Mesh::new(&mut rng).config(1, &Voters::default(), &Shape::calm(3), &mut rng);
+        let config = MeshFixture::new(&mut rng).config(
+            1,
+            &TokenVoters::default(),
+            &MeshShape::calm(3),
+            &mut rng,
+        );
         let apply = Message::Apply(JoinCandidate {
             certificate: config.certificate,
             name: config.name,
@@ -488,10 +503,10 @@ mod tests {
         let live = ClusterCommand::Live { incarnation: Incarnation(1) };
         let propose = Message::Propose(SignedCommand::sign(author, 0, LogIndex(1), live));
         for message in [apply, propose] {
-            assert_eq!(telling(&codec::encode(&message)), Some(message));
+            assert_eq!(decode_relevant(&codec::encode(&message)), Some(message));
         }
         // Golden encoding of a voter's "append".
         let frame = [1, 5, 1, 2, 4, 5, 3, 0, 7, 2, 6, 1, 3, 8, 1, 2, 0xaa, 0xbb];
-        assert!(matches!(telling(&frame), Some(Message::Voter(_))));
+        assert!(matches!(decode_relevant(&frame), Some(Message::Voter(_))));
     }
 }

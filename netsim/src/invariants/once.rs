@@ -1,12 +1,12 @@
 //! Rule Once: a worker with `once` never runs on two hosts.
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
-impl Judge {
+impl InvariantChecker {
     /// Checks the start of the worker on `host`.
-    pub(crate) fn once_starts(&mut self, hosts: &[SimulatedHost], host: Host) {
+    pub(crate) fn check_once_start(&mut self, hosts: &[SimulatedHost], host: Host) {
         if let Some(other) =
             (0..hosts.len()).find(|other| *other != host && hosts[*other].once.is_running)
         {

@@ -3,11 +3,17 @@
 use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 
 use crate::engine::event::Host;
-use crate::host::service::{Port, Service};
+use crate::host::service::{PortOwner, ServiceInstance};
 
 /// Checks an action that the agent of `host` is about to take.
-pub(super) fn check(host: Host, instance: &Service, action: &ServiceAction) -> Result<(), String> {
-    if *action == ServiceAction::Balance(BalancerInstruction::Up) && instance.port == Port::Taken {
+pub(super) fn check(
+    host: Host,
+    instance: &ServiceInstance,
+    action: &ServiceAction,
+) -> Result<(), String> {
+    if *action == ServiceAction::Balance(BalancerInstruction::Up)
+        && instance.port == PortOwner::Taken
+    {
         return Err(format!(
             "rule Port: host {host} asks for users, and another program has its port"
         ));

@@ -13,21 +13,21 @@ use baton_rollout::cluster::group::MemberState;
 use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::slot::Slot;
 
-use super::Judge;
-use super::log::Committed;
+use super::InvariantChecker;
+use super::log::CommittedCommand;
 use crate::engine::event::Host;
-use crate::host::service::Process;
+use crate::host::service::ProcessState;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 /// Time for which a server without a current log starts nothing.
-const LOG_AWAITED_FOR: Duration = Duration::from_secs(10);
+const LOG_WAIT_DURATION: Duration = Duration::from_secs(10);
 
 /// Start of each host's daemon, by its own clock.
 #[derive(Debug, Default)]
-pub(super) struct Starts(pub(super) BTreeMap<Host, Instant>);
+pub(super) struct DaemonStartTimes(pub(super) BTreeMap<Host, Instant>);
 
-impl Starts {
+impl DaemonStartTimes {
     /// Checks an action by which a service that has no users comes back.
     pub(super) fn check(
         &self,
@@ -37,26 +37,29 @@ impl Starts {
     ) -> Result<(), String> {
         let service = &machine.service;
         let release = match action {
-            ServiceAction::Start { release } if service.process == Process::None => Some(*release),
+            ServiceAction::Start { release } if service.process == ProcessState::None => {
+                Some(*release)
+            }
             ServiceAction::Balance(BalancerInstruction::Up) if service.drained => service.release(),
             _ => None,
         };
         let Some((daemon, release)) = machine.daemon.as_ref().zip(release) else { return Ok(()) };
-        let (cluster, node, local) = (daemon.cluster(), machine.config.node, machine.local(now));
+        let (cluster, node, local) =
+            (daemon.cluster(), machine.config.node, machine.local_time(now));
         let confirmed = cluster.members().get(&node).map(|it| it.incarnation);
         if confirmed != Some(daemon.agent().report(local).incarnation) {
-            let is_early = self.0.get(&host).is_some_and(|it| local.since(*it) < LOG_AWAITED_FOR);
+            let is_early = self.0.get(&host).is_some_and(|it| local.since(*it) < LOG_WAIT_DURATION);
             return match is_early && matches!(action, ServiceAction::Start { .. }) {
                 true => Err(format!("rule Convergence: host {host} does not wait for the log")),
                 false => Ok(()),
             };
         }
         let Some(group) = cluster.groups().get(&group()) else { return Ok(()) };
-        let has_ended = group.rollouts.last().is_some_and(|it| {
-            matches!(it.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
+        let has_ended = group.rollouts.last().is_some_and(|rollout| {
+            matches!(rollout.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
         });
         // A step that was under way at the end of the rollout is completed first.
-        let moves = service.taken || cluster.permits_of(node).any(|it| it.step().is_some());
+        let moves = service.taken_down || cluster.permits_of(node).any(|it| it.step().is_some());
         let is_step = moves && cluster.permit_of(node).is_none_or(|it| it.maintenance().is_none());
         let is_new = group.members.get(&node).is_none_or(|it| it.standing == MemberState::New);
         let is_exempt = is_step || is_new || machine.spare.release() == group.stable;
@@ -71,22 +74,22 @@ impl Starts {
     }
 }
 
-fn with_standing(cluster: &ClusterState, standing: MemberState) -> Vec<NodeId> {
+fn members_in_state(cluster: &ClusterState, state: MemberState) -> Vec<NodeId> {
     let members = cluster.groups().get(&group()).into_iter().flat_map(|it| it.members.iter());
-    members.filter(|(_, it)| it.standing == standing).map(|(node, _)| *node).collect()
+    members.filter(|(_, it)| it.standing == state).map(|(node, _)| *node).collect()
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks the server that one entry has made absent.
     pub(super) fn check_absence(
         &self,
         hosts: &[SimulatedHost],
         before: &ClusterState,
-        entry: &Committed<'_>,
+        entry: &CommittedCommand<'_>,
     ) -> Result<(), String> {
-        let [was, is] = [before, &self.newest].map(|it| with_standing(it, MemberState::Absent));
+        let [was, is] = [before, &self.newest].map(|it| members_in_state(it, MemberState::Absent));
         let Some(node) = is.iter().find(|node| !was.contains(node)) else { return Ok(()) };
-        let all = is.len() + with_standing(&self.newest, MemberState::Counted).len();
+        let all = is.len() + members_in_state(&self.newest, MemberState::Counted).len();
         if is.len() > 1 && 3 * is.len() > all {
             return Err(format!("rule Absence: {} of {all} servers are absent", is.len()));
         }
@@ -96,7 +99,7 @@ impl Judge {
         match Slot::BOTH
             .into_iter()
             .take(slots)
-            .any(|it| self.drains.is_sent_to(decided, (host, it)))
+            .any(|slot| self.drains.is_sent_to(decided, (host, slot)))
         {
             true => Err(format!("rule Absence: host {host} becomes absent while it gets users")),
             false => Ok(()),

@@ -22,7 +22,7 @@ pub(super) fn check(
         return Ok(());
     };
     let is_rollback = was.stable != Some(old.release) && was.completed.contains(&old.release);
-    let is_persons_pause = matches!(old.phase, RolloutPhase::Paused { ordered: true, .. });
+    let is_paused_by_admin = matches!(old.phase, RolloutPhase::Paused { ordered: true, .. });
     match command {
         ClusterCommand::Steer { order: RolloutOperation::Rollback, .. }
             if is_rollback && old.target() != new.target() =>
@@ -30,7 +30,7 @@ pub(super) fn check(
             Err(format!("rule Repetition: a second rollback reverses {}", old.id))
         }
         ClusterCommand::CreateRollout(_)
-            if is_persons_pause && old.id == new.id && new.may_start() =>
+            if is_paused_by_admin && old.id == new.id && new.may_start() =>
         {
             Err(format!("rule Repetition: a second deployment ends a person's pause of {}", old.id))
         }

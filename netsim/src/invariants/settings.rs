@@ -6,7 +6,7 @@ use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::cluster::settings::SettingsCommand;
 use baton_rollout::cluster::signed_command::VerifiedCommand;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
@@ -25,21 +25,26 @@ pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
 }
 
 /// Returns why a service of a group at rest is not on the settings in force.
-pub(crate) fn lagging(
+pub(crate) fn revision_mismatch(
     cluster: &ClusterState,
     host: Host,
     machine: &SimulatedHost,
 ) -> Option<String> {
-    let (has, wanted) =
+    let (has, desired) =
         (machine.service.settings.id, cluster.groups().get(&group())?.settings.in_force);
-    (has != wanted).then(|| {
-        format!("rule Settings: host {host} runs with revision {has}, and not with {wanted}")
+    (has != desired).then(|| {
+        format!("rule Settings: host {host} runs with revision {has}, and not with {desired}")
     })
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks the settings that a daemon has opened.
-    pub(crate) fn offered(&mut self, host: Host, machine: &SimulatedHost, offer: &ProcessSettings) {
+    pub(crate) fn check_decrypted_settings(
+        &mut self,
+        host: Host,
+        machine: &SimulatedHost,
+        offer: &ProcessSettings,
+    ) {
         let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
         let can_read = revisions.flat_map(|it| it.variables.values()).any(Option::is_some);
         if can_read && !self.admitted.contains(&machine.config.node) {
@@ -50,7 +55,7 @@ impl Judge {
     }
 
     /// Checks the settings with which a service has just been told to start.
-    pub(crate) fn starts_with(
+    pub(crate) fn check_start_settings(
         &mut self,
         host: Host,
         machine: &SimulatedHost,
@@ -58,7 +63,7 @@ impl Judge {
     ) {
         let group = machine.daemon.as_ref().and_then(|it| it.cluster().groups().get(&group()));
         // A server that has started before there were lines goes on.
-        if self.prepared.insert(machine.config.node)
+        if self.provisioned.insert(machine.config.node)
             && group.is_some_and(|it| it.settings.lines.is_some())
         {
             self.fail(&format!(

@@ -5,12 +5,12 @@ use core::time::Duration;
 
 use baton_rollout::agent::shutdown::REASON;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::run::mesh::DRAIN_TIMEOUT;
 
 /// Situation in which an instance stops.
-pub(crate) struct Stop {
+pub(crate) struct ShutdownStop {
     /// Time since the shutdown began, by the clock of the host.
     pub(crate) after: Duration,
     /// Whether the balancer sends requests to the instance.
@@ -19,10 +19,10 @@ pub(crate) struct Stop {
     pub(crate) is_busy: bool,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks an instance that `host` stops because it shuts down.
-    pub(crate) fn stops_at_shutdown(&mut self, host: Host, stop: &Stop) {
-        let Stop { after, is_sent_to, is_busy } = *stop;
+    pub(crate) fn check_shutdown_stop(&mut self, host: Host, stop: &ShutdownStop) {
+        let ShutdownStop { after, is_sent_to, is_busy } = *stop;
         let harm = match (is_sent_to, is_busy && after < DRAIN_TIMEOUT) {
             (true, _) => "the balancer still sends to it",
             (false, true) => "a request waits for its answer",

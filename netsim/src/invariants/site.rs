@@ -10,14 +10,14 @@ use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::permit::Permit;
 use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::site;
 
 /// Real progress of the site.
 #[derive(Debug, Default)]
-pub(crate) struct Site {
+pub(crate) struct SiteProgress {
     /// Permits that were ever granted for it.
     pub(super) permits: BTreeSet<PermitId>,
     /// Nodes on which the task of a release has succeeded.
@@ -34,13 +34,13 @@ pub(crate) fn service_permit(cluster: &ClusterState, node: NodeId) -> Option<&Pe
     cluster.permits_of(node).find(|it| is_for_service(it))
 }
 
-fn step_of(cluster: &ClusterState, node: NodeId) -> Option<&Permit> {
+fn site_permit(cluster: &ClusterState, node: NodeId) -> Option<&Permit> {
     cluster.permits_of(node).find(|it| it.is_for_group(&site()))
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks an action that the agent of `host` is about to take on its site.
-    pub(crate) fn acts_on_site(
+    pub(crate) fn check_site_action(
         &mut self,
         host: Host,
         machine: &SimulatedHost,
@@ -48,10 +48,11 @@ impl Judge {
     ) {
         let node = machine.config.node;
         let counts = self.newest.groups().get(&site()).is_some_and(|it| it.counts(node));
-        let known = machine.daemon.as_ref().and_then(|it| step_of(it.cluster(), node));
-        let has_begun = known.is_some_and(|it| {
-            it.has_begun()
-                && (self.newest.permits().contains_key(&it.id) || self.overridden.contains(&it.id))
+        let known = machine.daemon.as_ref().and_then(|it| site_permit(it.cluster(), node));
+        let has_begun = known.is_some_and(|permit| {
+            permit.has_begun()
+                && (self.newest.permits().contains_key(&permit.id)
+                    || self.overridden.contains(&permit.id))
         });
         match action {
             ServiceAction::Balance(BalancerInstruction::Drain) | ServiceAction::Stop
@@ -73,7 +74,7 @@ impl Judge {
     }
 }
 
-impl Site {
+impl SiteProgress {
     /// Checks a change of the log.
     pub(super) fn follow(
         &mut self,

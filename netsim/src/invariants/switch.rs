@@ -12,8 +12,8 @@ use baton_rollout::cluster::group::Group;
 use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::slot::Slot;
 
-use super::Judge;
-use super::log::Committed;
+use super::InvariantChecker;
+use super::log::CommittedCommand;
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
@@ -25,7 +25,7 @@ fn active(cluster: &ClusterState) -> Option<&Rollout> {
     cluster.groups().get(&group()).and_then(Group::active)
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks an action that the agent of `host` is about to take. A restored disk does not know which slot serves.
     pub(super) fn check_switch_step(
         &self,
@@ -61,7 +61,7 @@ impl Judge {
         &self,
         hosts: &[SimulatedHost],
         before: &ClusterState,
-        entry: &Committed<'_>,
+        entry: &CommittedCommand<'_>,
     ) -> Result<(), String> {
         let ClusterCommand::Decide(Decision {
             verdict: Some(RolloutVerdict::Switch { servers }),
@@ -70,8 +70,9 @@ impl Judge {
         else {
             return Ok(());
         };
-        let switched = active(&self.newest)
-            .filter(|it| it.has_switched() && active(before).is_some_and(Rollout::is_preparing));
+        let switched = active(&self.newest).filter(|rollout| {
+            rollout.has_switched() && active(before).is_some_and(Rollout::is_preparing)
+        });
         let Some((rollout, decided)) = switched.zip(entry.decided.as_ref()) else { return Ok(()) };
         let is_proven = |host: Host| {
             let mut proofs = Slot::BOTH

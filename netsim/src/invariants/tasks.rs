@@ -11,25 +11,25 @@ use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::cluster::task::{RolloutTask, TaskOutcome, TaskRun};
 use baton_spec::task::TaskTime;
 
-use super::Judge;
+use super::InvariantChecker;
 use crate::engine::event::Host;
 use crate::run::mesh::group;
 
 /// Task of a release.
-type TaskOf = (ReleaseId, TaskName);
+type TaskKey = (ReleaseId, TaskName);
 
 /// Real progress of all tasks.
 #[derive(Debug, Default)]
-pub(super) struct Tasks {
+pub(super) struct TaskHistory {
     /// Permit of the last start, unless the task may start again.
-    started: BTreeMap<TaskOf, PermitId>,
-    failed: BTreeSet<TaskOf>,
-    done: BTreeSet<TaskOf>,
+    started: BTreeMap<TaskKey, PermitId>,
+    failed: BTreeSet<TaskKey>,
+    done: BTreeSet<TaskKey>,
 }
 
-impl Judge {
+impl InvariantChecker {
     /// Checks a task that `host` is about to start.
-    pub(crate) fn task_starts(&mut self, host: Host, permit: PermitId, run: &TaskRun) {
+    pub(crate) fn check_task_start(&mut self, host: Host, permit: PermitId, run: &TaskRun) {
         let task = (run.release, run.name.clone());
         self.tasks.failed.remove(&task);
         if let Some(earlier) = self.tasks.started.insert(task, permit) {
@@ -41,7 +41,7 @@ impl Judge {
     }
 
     /// Records how a task has really ended.
-    pub(crate) fn task_ends(&mut self, run: &TaskRun, outcome: &TaskOutcome) {
+    pub(crate) fn record_task_end(&mut self, run: &TaskRun, outcome: &TaskOutcome) {
         let task = (run.release, run.name.clone());
         match outcome {
             TaskOutcome::Succeeded => self.tasks.done.insert(task),
@@ -58,7 +58,7 @@ fn outcome(cluster: &ClusterState, id: RolloutId, task: &TaskName) -> Option<Tas
     rollout.tasks.iter().find(|it| it.title.name == *task)?.outcome.clone()
 }
 
-impl Tasks {
+impl TaskHistory {
     /// Follows a committed command between the states `before` and `after`.
     ///
     /// # Errors
@@ -115,7 +115,7 @@ impl Tasks {
     }
 
     /// Checks the proof with which the permit of a task was closed.
-    pub(super) fn closes(&self, permit: &Permit, proof: &CloseProof) -> Result<(), String> {
+    pub(super) fn check_close(&self, permit: &Permit, proof: &CloseProof) -> Result<(), String> {
         let Some(run) = permit.task() else { return Ok(()) };
         let task = (run.release, run.name.clone());
         match proof {
@@ -130,7 +130,7 @@ impl Tasks {
     }
 
     /// Checks that the tasks before `release` are done when a service starts it.
-    pub(super) fn service_starts(
+    pub(super) fn check_service_start(
         &self,
         cluster: &ClusterState,
         host: Host,
@@ -140,7 +140,7 @@ impl Tasks {
         let tasks = header.into_iter().flat_map(|header| &header.tasks);
         let mut missing = tasks
             .filter(|it| it.when == TaskTime::Before)
-            .filter(|it| !self.done.contains(&(release, it.name.clone())));
+            .filter(|task| !self.done.contains(&(release, task.name.clone())));
         match missing.next() {
             None => Ok(()),
             Some(task) => Err(format!(

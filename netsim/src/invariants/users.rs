@@ -14,33 +14,33 @@ use baton_rollout::cluster::observations::GuardResult;
 use baton_rollout::cluster::policy::OnFailure;
 use baton_rollout::cluster::rollout::RolloutPhase;
 
-use super::way_back;
+use super::rollback;
 use crate::engine::event::Host;
 use crate::engine::world::World;
-use crate::host::service::{AgentAnswer, Service};
+use crate::host::service::{AgentResponse, ServiceInstance};
 use crate::host::simulated_host::SimulatedHost;
 use crate::host::store::ReleaseBehavior;
-use crate::host::users::{Breaks, Served};
+use crate::host::users::{BrokenPart, RequestResult};
 use crate::run::mesh::group;
 
 /// Time for which requests are remembered.
-const RECENT: Duration = Duration::from_secs(5);
+const REQUEST_RETENTION: Duration = Duration::from_secs(5);
 /// Number of recent requests from which their errors must be noticed.
 const REQUESTS_MIN: usize = 100;
 
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
-type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
+type ForbiddenState = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 14] = [
+const FORBIDDEN_STATES: [ForbiddenState; 14] = [
     (
         "rule Routes: a rollout is done although its release fails a frequent route",
         0,
-        |world, group| keeps(world, group, Breaks::FirstRoute),
+        |world, group| completed_broken_release(world, group, BrokenPart::FirstRoute),
     ),
     (
         "rule Real site: a rollout is done although its release fails through the balancer",
         0,
-        |world, group| keeps(world, group, Breaks::RealSite),
+        |world, group| completed_broken_release(world, group, BrokenPart::RealSite),
     ),
     (
         "rule Control: a rollout pauses with all users on a suspect release",
@@ -76,18 +76,18 @@ const RULES: [Rule; 14] = [
     (
         "rule Shared failure: a server that hangs on a new release stays in the balancer",
         8,
-        keeps_in_for_release,
+        keeps_hanging_server_in_balancer,
     ),
     (
         "rule Last server: the balancer is empty although a server takes connections",
         15,
         empties_balancer,
     ),
-    ("rule Way back: no server goes back although several serve", 30, way_back::is_stuck),
+    ("rule Way back: no server goes back although several serve", 30, rollback::is_stuck),
     (
         "rule Dead balancer: a new release spreads while the balancer's node is silent",
         0,
-        super::dead_balancer::is_passed,
+        super::dead_balancer::has_unjustified_permit,
     ),
     (
         "rule All is well: the leader sees no trouble, and a third of the requests fail",
@@ -98,8 +98,8 @@ const RULES: [Rule; 14] = [
 
 /// Recent requests, and the forbidden states that have begun.
 #[derive(Debug, Default)]
-pub(crate) struct Users {
-    recent: VecDeque<(Instant, Served)>,
+pub(crate) struct UserExperience {
+    recent: VecDeque<(Instant, RequestResult)>,
     since: BTreeMap<&'static str, Instant>,
     /// Servers that have had a permit for a new release.
     pub(crate) reached: BTreeSet<NodeId>,
@@ -107,22 +107,23 @@ pub(crate) struct Users {
     stopped: Option<RolloutId>,
 }
 
-impl Users {
-    pub(crate) fn note(&mut self, now: Instant, served: Served) {
+impl UserExperience {
+    pub(crate) fn record(&mut self, now: Instant, served: RequestResult) {
         self.recent.push_back((now, served));
-        self.recent.drain(..self.recent.partition_point(|(at, _)| now.since(*at) > RECENT));
+        self.recent
+            .drain(..self.recent.partition_point(|(at, _)| now.since(*at) > REQUEST_RETENTION));
     }
 
     /// Whether more than one in `n` of the recent requests has ended in such a way.
-    fn exceed(&self, n: usize, is_such: fn(Served) -> bool) -> bool {
+    fn exceeds_one_in(&self, n: usize, predicate: fn(RequestResult) -> bool) -> bool {
         self.recent.len() >= REQUESTS_MIN
-            && n * self.recent.iter().filter(|(_, it)| is_such(*it)).count() > self.recent.len()
+            && n * self.recent.iter().filter(|(_, it)| predicate(*it)).count() > self.recent.len()
     }
 }
 
 /// Checks the rules. `is_calm` says that no fault hinders the mesh.
 pub(crate) fn check(world: &mut World, is_calm: bool) {
-    let cluster = &world.judge.newest;
+    let cluster = &world.checker.newest;
     let Some(group) = cluster.groups().get(&group()).filter(|it| it.stable.is_some()) else {
         return;
     };
@@ -130,27 +131,27 @@ pub(crate) fn check(world: &mut World, is_calm: bool) {
         && !group.watchers.is_empty();
     let applies =
         is_calm && is_read && cluster.level() >= Level::FOURTH && world.leader().is_some();
-    let found = RULES.map(|(rule, seconds, is_so)| (rule, seconds, applies && is_so(world, group)));
-    let forward = cluster
-        .permits()
-        .values()
-        .filter(|it| super::site::is_for_service(it))
-        .filter(|it| it.step().is_some_and(|it| !group.completed.contains(&it.release)));
-    world.judge.users.reached.extend(forward.map(|it| it.node));
-    let stopped = group
-        .active()
-        .filter(|it| it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed));
-    if let Some(rollout) =
-        stopped.filter(|it| world.judge.users.stopped.replace(it.id) != Some(it.id))
+    let found = FORBIDDEN_STATES
+        .map(|(rule, seconds, holds)| (rule, seconds, applies && holds(world, group)));
+    let forward =
+        cluster.permits().values().filter(|it| super::site::is_for_service(it)).filter(|permit| {
+            permit.step().is_some_and(|it| !group.completed.contains(&it.release))
+        });
+    world.checker.users.reached.extend(forward.map(|it| it.node));
+    let stopped = group.active().filter(|rollout| {
+        rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+    });
+    if let Some(rollout) = stopped
+        .filter(|rollout| world.checker.users.stopped.replace(rollout.id) != Some(rollout.id))
     {
-        world.tally.happened(if rollout.is_rolling_back() { TURNED_BACK } else { PAUSED });
+        world.tally.record(if rollout.is_rolling_back() { TURNED_BACK } else { PAUSED });
     }
-    for (rule, seconds, is_so) in found {
-        let since = &mut world.judge.users.since;
-        if !is_so {
+    for (rule, seconds, holds) in found {
+        let since = &mut world.checker.users.since;
+        if !holds {
             since.remove(rule);
         } else if world.now.since(*since.entry(rule).or_insert(world.now)).as_secs() >= seconds {
-            world.judge.fail(rule);
+            world.checker.fail(rule);
         }
     }
 }
@@ -162,11 +163,11 @@ pub(crate) const PAUSED: &str = "paused by the error guard";
 /// Checks that no balancer is told to send to a process that has never been ready.
 pub(super) fn check_action(
     host: Host,
-    service: &Service,
+    service: &ServiceInstance,
     action: &ServiceAction,
 ) -> Result<(), String> {
     let returns = *action == ServiceAction::Balance(BalancerInstruction::Up)
-        && service.answer == AgentAnswer::Down;
+        && service.agent_response == AgentResponse::Down;
     match returns && !service.was_ready {
         true => Err(format!(
             "rule Shared failure: host {host} asks for users, and has never been ready"
@@ -180,7 +181,7 @@ fn hangs(world: &World) -> bool {
     world.load().is_some_and(|it| it.hangs)
 }
 
-fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
+fn active_release_is(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
     group
         .active()
         .and_then(|it| world.catalog.get(&it.release))
@@ -190,21 +191,22 @@ fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
 /// This holds only in scenarios in which users have come before the rollout, and none of their requests has failed.
 fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
     let load = world.load();
-    let is_plain =
-        load.is_some_and(|it| it.release_errors == 1_000 && it.errors == 0 && !it.before.is_zero());
-    let is_last = world.judge.users.reached.len() == group.counted().count();
+    let is_plain = load.is_some_and(|load| {
+        load.release_errors == 1_000 && load.errors == 0 && !load.before.is_zero()
+    });
+    let is_last = world.checker.users.reached.len() == group.counted().count();
     is_plain
-        && load.is_some_and(|load| load.breaks == Breaks::Everything && !load.is_late)
+        && load.is_some_and(|load| load.breaks == BrokenPart::Everything && !load.is_late)
         && is_last
-        && behaves(world, group, ReleaseBehavior::Errs)
+        && active_release_is(world, group, ReleaseBehavior::Errs)
         && group.active().is_some_and(|it| !it.is_rolling_back() && !it.skips_guard)
 }
 
 /// Whether the group has completed a release that breaks this part of the site.
-fn keeps(world: &World, group: &Group, part: Breaks) -> bool {
+fn completed_broken_release(world: &World, group: &Group, part: BrokenPart) -> bool {
     let stable = group.stable.and_then(|release| world.catalog.get(&release));
     world.load().is_some_and(|load| load.breaks == part)
-        && stable.is_some_and(|made| made.behavior == ReleaseBehavior::Errs)
+        && stable.is_some_and(|built| built.behavior == ReleaseBehavior::Errs)
 }
 
 fn pauses_without_old_server(world: &World, group: &Group) -> bool {
@@ -213,74 +215,82 @@ fn pauses_without_old_server(world: &World, group: &Group) -> bool {
         && group.active().is_some_and(|rollout| {
             matches!(rollout.phase, RolloutPhase::Paused { ordered: false, .. })
         })
-        && world.only_errs()
+        && world.serves_only_failing_release()
 }
 
 fn serves_broken_page(world: &World, _: &Group) -> bool {
-    let is_broken = |it: &Service| {
-        let made = it.release().and_then(|release| world.catalog.get(&release));
-        it.answer == AgentAnswer::Up
-            && made.is_some_and(|it| it.behavior == ReleaseBehavior::Broken)
+    let is_broken = |instance: &ServiceInstance| {
+        let built = instance.release().and_then(|release| world.catalog.get(&release));
+        instance.agent_response == AgentResponse::Up
+            && built.is_some_and(|it| it.behavior == ReleaseBehavior::Broken)
     };
     world.hosts.iter().any(|host| host.slots().any(|slot| is_broken(host.instance(slot))))
 }
 
 fn blames_for_shared_page(world: &World, group: &Group) -> bool {
     let reason = group.active().and_then(|it| it.rollback_reason());
-    world.now < world.around.burst.1
+    world.now < world.conditions.burst.1
         && reason.is_some_and(|it| it.contains("/ answers 500"))
-        && behaves(world, group, ReleaseBehavior::Good)
+        && active_release_is(world, group, ReleaseBehavior::Good)
 }
 
 fn spreads_errors(world: &World, group: &Group) -> bool {
     let is_good = |release| {
         world.catalog.get(&release).is_some_and(|it| it.behavior != ReleaseBehavior::Errs)
     };
-    let is_guarded = group.active().is_some_and(|it| {
-        it.phase == RolloutPhase::Forward && !it.skips_guard && it.previous.is_some_and(is_good)
+    let is_guarded = group.active().is_some_and(|rollout| {
+        rollout.phase == RolloutPhase::Forward
+            && !rollout.skips_guard
+            && rollout.previous.is_some_and(is_good)
     });
     is_guarded
         && !hangs(world)
-        && !way_back::goes_back(&world.judge.newest)
-        && behaves(world, group, ReleaseBehavior::Errs)
-        && world.judge.users.exceed(10, |it| it == Served::FailedByRelease)
+        && !rollback::is_rolling_back(&world.checker.newest)
+        && active_release_is(world, group, ReleaseBehavior::Errs)
+        && world.checker.users.exceeds_one_in(10, |it| it == RequestResult::FailedByRelease)
 }
 
 /// Under faults, a good release may well fail where it runs. So this holds only during a burst that hits all servers.
 fn blames_good_release(world: &World, group: &Group) -> bool {
-    let is_blamed = group.active().is_some_and(|it| {
-        it.is_rolling_back()
-            && it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+    let is_blamed = group.active().is_some_and(|rollout| {
+        rollout.is_rolling_back()
+            && rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
     });
-    is_blamed && world.now < world.around.burst.1 && behaves(world, group, ReleaseBehavior::Good)
+    is_blamed
+        && world.now < world.conditions.burst.1
+        && active_release_is(world, group, ReleaseBehavior::Good)
 }
 
 fn takes_out_for_database(world: &World, _: &Group) -> bool {
-    let is_out = |it: &SimulatedHost| {
-        it.service.listens()
-            && it.service.answer == AgentAnswer::Down
-            && super::site::service_permit(&world.judge.newest, it.config.node).is_none()
+    let is_out = |machine: &SimulatedHost| {
+        machine.service.listens()
+            && machine.service.agent_response == AgentResponse::Down
+            && super::site::service_permit(&world.checker.newest, machine.config.node).is_none()
     };
-    world.now < world.around.database_from && world.hosts.iter().any(is_out)
+    world.now < world.conditions.database_down_until && world.hosts.iter().any(is_out)
 }
 
-fn keeps_in_for_release(world: &World, group: &Group) -> bool {
-    let is_kept = |it: &SimulatedHost| {
-        it.service.listens() && !it.service.is_ready() && it.service.answer == AgentAnswer::Up
+fn keeps_hanging_server_in_balancer(world: &World, group: &Group) -> bool {
+    let is_kept = |machine: &SimulatedHost| {
+        machine.service.listens()
+            && !machine.service.is_ready()
+            && machine.service.agent_response == AgentResponse::Up
     };
-    behaves(world, group, ReleaseBehavior::Hangs)
+    active_release_is(world, group, ReleaseBehavior::Hangs)
         && world.hosts.iter().any(is_kept)
         && world.hosts.iter().any(|host| host.service.serves())
 }
 
 fn empties_balancer(world: &World, group: &Group) -> bool {
-    let is_in = |service: &Service| service.listens() && service.answer == AgentAnswer::Up;
+    let is_in = |service: &ServiceInstance| {
+        service.listens() && service.agent_response == AgentResponse::Up
+    };
     let could_stay = |host: &SimulatedHost| {
         host.daemon.is_some()
             && group.counts(host.config.node)
             && host.service.listens()
             && !host.service.is_ready()
-            && super::site::service_permit(&world.judge.newest, host.config.node).is_none()
+            && super::site::service_permit(&world.checker.newest, host.config.node).is_none()
     };
     !world.hosts.iter().any(|host| host.slots().any(|slot| is_in(host.instance(slot))))
         && world.hosts.iter().any(could_stay)
@@ -290,11 +300,12 @@ fn empties_balancer(world: &World, group: &Group) -> bool {
 fn overlooks_errors(world: &World, _: &Group) -> bool {
     let sees_no_trouble = || {
         let machine = &world.hosts[world.leader()?];
-        let (daemon, now, name) = (machine.daemon.as_ref()?, machine.local(world.now), group());
+        let (daemon, now, name) =
+            (machine.daemon.as_ref()?, machine.local_time(world.now), group());
         let (cluster, group) = (daemon.cluster(), daemon.cluster().groups().get(&name)?);
         Some(daemon.coordinator()?.reports().trouble(now, cluster, (&name, group)).is_none())
     };
     !hangs(world)
-        && world.judge.users.exceed(3, |it| it != Served::Well)
+        && world.checker.users.exceeds_one_in(3, |it| it != RequestResult::Succeeded)
         && sees_no_trouble() == Some(true)
 }

@@ -8,9 +8,9 @@ use crate::run::mesh::group;
 
 /// Last time at which the log had a server that was not on the release of the rollout yet.
 #[derive(Debug, Default)]
-pub(super) struct Watch(Option<Instant>);
+pub(super) struct WatchStart(Option<Instant>);
 
-impl Watch {
+impl WatchStart {
     /// Checks a change of the log that has happened `now`.
     pub(super) fn follow(
         &mut self,
@@ -26,8 +26,10 @@ impl Watch {
         if before.pending_members(old, rollout.release).next().is_some() {
             self.0 = Some(now);
         }
-        let is_done =
-            new.rollouts.iter().any(|it| it.id == rollout.id && it.phase == RolloutPhase::Done);
+        let is_done = new
+            .rollouts
+            .iter()
+            .any(|later| later.id == rollout.id && later.phase == RolloutPhase::Done);
         let is_new = rollout.previous.is_some() && !old.completed.contains(&rollout.release);
         let watched = self.0.map(|it| now.since(it)).unwrap_or_default();
         // The leader's clock may be a little fast.

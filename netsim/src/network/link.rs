@@ -27,21 +27,21 @@ pub(crate) type Latency = [[u64; ZONES]; ZONES];
 
 /// Direction of a connection.
 #[derive(Debug, Default)]
-struct Way {
+struct Pipe {
     frames: VecDeque<Vec<u8>>,
     /// Deliveries that came due while the direction was blocked.
     stalled: usize,
-    last: Instant,
+    last_delivery_at: Instant,
 }
 
 #[derive(Debug)]
 struct Conn {
     id: ConnId,
-    ways: [Way; 2],
+    pipes: [Pipe; 2],
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Net {
+pub(crate) struct SimulatedNetwork {
     /// Connections by the lower host, and then by the higher one.
     conns: Vec<BTreeMap<Host, Conn>>,
     ends: HashMap<ConnId, (Host, Host)>,
@@ -50,18 +50,18 @@ pub(crate) struct Net {
     latency: Latency,
     /// Lost packets per thousand, on the link of each host.
     loss: BTreeMap<Host, u64>,
-    last: u64,
+    last_conn_id: u64,
 }
 
 fn ends(a: Host, b: Host) -> (Host, Host) {
     (a.min(b), a.max(b))
 }
 
-fn way(from: Host, to: Host) -> usize {
+fn pipe_index(from: Host, to: Host) -> usize {
     usize::from(from > to)
 }
 
-impl Net {
+impl SimulatedNetwork {
     pub(crate) fn new(latency: Latency) -> Self {
         Self { latency, ..Self::default() }
     }
@@ -75,13 +75,13 @@ impl Net {
         if self.conn(a, b).is_some() {
             return None;
         }
-        self.last += 1;
-        let id = ConnId(self.last);
+        self.last_conn_id += 1;
+        let id = ConnId(self.last_conn_id);
         let (low, high) = ends(a, b);
         if self.conns.len() <= low {
             self.conns.resize_with(low + 1, BTreeMap::new);
         }
-        self.conns[low].insert(high, Conn { id, ways: Default::default() });
+        self.conns[low].insert(high, Conn { id, pipes: Default::default() });
         self.ends.insert(id, (low, high));
         Some(id)
     }
@@ -127,17 +127,17 @@ impl Net {
         frame: Vec<u8>,
     ) -> Option<(ConnId, Instant)> {
         let conn = self.conn_mut(from, to)?;
-        let way = &mut conn.ways[way(from, to)];
+        let way = &mut conn.pipes[pipe_index(from, to)];
         way.frames.push_back(frame);
-        way.last = way.last.max(now.after(delay));
-        Some((conn.id, way.last))
+        way.last_delivery_at = way.last_delivery_at.max(now.after(delay));
+        Some((conn.id, way.last_delivery_at))
     }
 
     /// Returns the next frame of one direction, unless that is blocked.
     pub(crate) fn deliver(&mut self, id: ConnId, from: Host, to: Host) -> Option<Vec<u8>> {
         let blocked = self.is_blocked(from, to);
         let conn = self.conn_mut(from, to).filter(|conn| conn.id == id)?;
-        let way = &mut conn.ways[way(from, to)];
+        let way = &mut conn.pipes[pipe_index(from, to)];
         if blocked {
             way.stalled += 1;
             return None;
@@ -150,41 +150,44 @@ impl Net {
     }
 
     /// Blocks directions. Returns the connections that are affected.
-    pub(crate) fn block(&mut self, ways: &[(Host, Host)]) -> Vec<ConnId> {
-        for way in ways {
+    pub(crate) fn block(&mut self, directions: &[(Host, Host)]) -> Vec<ConnId> {
+        for way in directions {
             *self.blocked.entry(*way).or_default() += 1;
         }
-        let touched = ways.iter().map(|(a, b)| ends(*a, *b)).collect_set();
+        let touched = directions.iter().map(|(a, b)| ends(*a, *b)).collect_set();
         touched.into_iter().filter_map(|(a, b)| self.between(a, b)).collect()
     }
 
-    pub(crate) fn all(&self) -> Vec<ConnId> {
+    pub(crate) fn connections(&self) -> Vec<ConnId> {
         self.conns.iter().flat_map(BTreeMap::values).map(|conn| conn.id).collect()
     }
 
     /// Returns whether either direction of a connection is blocked.
-    pub(crate) fn is_held(&self, id: ConnId) -> bool {
+    pub(crate) fn is_conn_blocked(&self, id: ConnId) -> bool {
         let held = |(a, b)| self.is_blocked(a, b) || self.is_blocked(b, a);
         self.ends_of(id).is_some_and(held)
     }
 
     /// Removes one fault from each direction. Returns the overdue deliveries of those that are free now.
-    pub(crate) fn unblock(&mut self, ways: &[(Host, Host)]) -> Vec<(ConnId, [Host; 2], usize)> {
-        let mut owed = Vec::new();
-        for (from, to) in ways {
-            if !self.is_freed(*from, *to) {
+    pub(crate) fn unblock(
+        &mut self,
+        directions: &[(Host, Host)],
+    ) -> Vec<(ConnId, [Host; 2], usize)> {
+        let mut overdue = Vec::new();
+        for (from, to) in directions {
+            if !self.release_block(*from, *to) {
                 continue;
             }
             let Some(conn) = self.conn_mut(*from, *to) else { continue };
-            let way = &mut conn.ways[way(*from, *to)];
+            let way = &mut conn.pipes[pipe_index(*from, *to)];
             if way.stalled > 0 {
-                owed.push((conn.id, [*from, *to], core::mem::take(&mut way.stalled)));
+                overdue.push((conn.id, [*from, *to], core::mem::take(&mut way.stalled)));
             }
         }
-        owed
+        overdue
     }
 
-    fn is_freed(&mut self, from: Host, to: Host) -> bool {
+    fn release_block(&mut self, from: Host, to: Host) -> bool {
         let Some(faults) = self.blocked.get_mut(&(from, to)) else { return false };
         *faults -= 1;
         let free = *faults == 0;
@@ -194,12 +197,12 @@ impl Net {
         free
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_fully_connected(&self) -> bool {
         self.blocked.is_empty()
     }
 
     /// Returns the minimum delay of a frame between any two hosts.
-    pub(crate) fn least_delay(&self) -> Duration {
+    pub(crate) fn min_delay(&self) -> Duration {
         Duration::from_micros(self.latency.iter().flatten().copied().min().unwrap_or_default())
     }
 

@@ -4,12 +4,12 @@ use crate::engine::event::Host;
 use crate::network::link::ZONES;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Count {
+pub(crate) struct FrameCount {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
 }
 
-impl Count {
+impl FrameCount {
     fn add(&mut self, bytes: usize) {
         self.frames += 1;
         self.bytes += bytes as u64;
@@ -17,24 +17,24 @@ impl Count {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Talk {
-    pub(crate) sent: Count,
-    pub(crate) heard: Count,
+pub(crate) struct HostTraffic {
+    pub(crate) sent: FrameCount,
+    pub(crate) received: FrameCount,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Meter {
-    hosts: Vec<Talk>,
+pub(crate) struct TrafficMeter {
+    hosts: Vec<HostTraffic>,
     /// Chunks that were sent from zone to zone.
     chunks: [[u64; ZONES]; ZONES],
 }
 
-impl Meter {
-    pub(crate) fn of(hosts: usize) -> Self {
-        Self { hosts: vec![Talk::default(); hosts], ..Self::default() }
+impl TrafficMeter {
+    pub(crate) fn new(hosts: usize) -> Self {
+        Self { hosts: vec![HostTraffic::default(); hosts], ..Self::default() }
     }
 
-    pub(crate) fn sent_chunk(&mut self, from: Host, to: Host) {
+    pub(crate) fn record_chunk(&mut self, from: Host, to: Host) {
         self.chunks[from % ZONES][to % ZONES] += 1;
     }
 
@@ -44,27 +44,27 @@ impl Meter {
         pairs.map(|(a, b)| self.chunks[a][b] + self.chunks[b][a]).max().unwrap_or_default()
     }
 
-    pub(crate) fn sent(&mut self, from: Host, bytes: usize) {
-        if let Some(talk) = self.hosts.get_mut(from) {
-            talk.sent.add(bytes);
+    pub(crate) fn record_sent(&mut self, from: Host, bytes: usize) {
+        if let Some(traffic) = self.hosts.get_mut(from) {
+            traffic.sent.add(bytes);
         }
     }
 
-    pub(crate) fn heard(&mut self, to: Host, bytes: usize) {
-        if let Some(talk) = self.hosts.get_mut(to) {
-            talk.heard.add(bytes);
+    pub(crate) fn record_received(&mut self, to: Host, bytes: usize) {
+        if let Some(traffic) = self.hosts.get_mut(to) {
+            traffic.received.add(bytes);
         }
     }
 
-    pub(crate) fn of_host(&self, host: Host) -> Talk {
+    pub(crate) fn host_traffic(&self, host: Host) -> HostTraffic {
         self.hosts.get(host).copied().unwrap_or_default()
     }
 
     pub(crate) fn sent_by_all(&self) -> u64 {
-        self.hosts.iter().map(|talk| talk.sent.frames).sum()
+        self.hosts.iter().map(|traffic| traffic.sent.frames).sum()
     }
 
-    pub(crate) fn heard_by_all(&self) -> u64 {
-        self.hosts.iter().map(|talk| talk.heard.frames).sum()
+    pub(crate) fn received_by_all(&self) -> u64 {
+        self.hosts.iter().map(|traffic| traffic.received.frames).sum()
     }
 }

@@ -9,7 +9,7 @@ use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 
-use crate::engine::daemon_events::News;
+use crate::engine::daemon_events::DaemonEvent;
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::network::bulk::Transfer;
@@ -31,16 +31,16 @@ impl World {
             Some(target) => self.net.delay(&mut self.rng, host, target) * 3,
             None => DIAL_TIMEOUT,
         };
-        self.after(delay, Event::Dialled { host, daemon_run, address: to });
+        self.schedule_in(delay, Event::DialFinished { host, daemon_run, address: to });
     }
 
-    pub(crate) fn dialled(&mut self, host: Host, daemon_run: u64, to: NodeAddress) {
+    pub(crate) fn finish_dial(&mut self, host: Host, daemon_run: u64, to: NodeAddress) {
         if self.hosts[host].daemon_run != daemon_run {
             return;
         }
-        let target = self.host_at(&to).filter(|it| {
-            let blocked = self.net.is_blocked(host, *it) || self.net.is_blocked(*it, host);
-            *it != host && !blocked && self.hosts[*it].daemon.is_some()
+        let target = self.host_at(&to).filter(|peer| {
+            let blocked = self.net.is_blocked(host, *peer) || self.net.is_blocked(*peer, host);
+            *peer != host && !blocked && self.hosts[*peer].daemon.is_some()
         });
         let opened = target.and_then(|target| Some((target, self.net.open(host, target)?)));
         let Some((target, _)) = opened else {
@@ -51,7 +51,7 @@ impl World {
         let mut level = self.hosts[host].config.level.min(self.hosts[target].config.level);
         // An old daemon can only skip an entry that it gets, so with this mistake nobody refuses it.
         if mutant::active(Mutant::UnknownEntrySkipped) {
-            level = level.max(self.judge.newest().level());
+            level = level.max(self.checker.newest().level());
         }
         self.feed(
             target,
@@ -64,17 +64,17 @@ impl World {
     }
 
     pub(crate) fn send(&mut self, from: Host, to: NodeId, frame: Vec<u8>) {
-        let Some(to) = self.names.get(&to).copied() else { return };
-        self.judge.sent(&self.hosts, from, &frame);
-        let frame = self.lie(from, to, frame);
+        let Some(to) = self.host_by_node.get(&to).copied() else { return };
+        self.checker.on_frame_sent(&self.hosts, from, &frame);
+        let frame = self.tamper_with_frame(from, to, frame);
         self.put_on_wire(from, to, frame);
     }
 
     pub(crate) fn put_on_wire(&mut self, from: Host, to: Host, frame: Vec<u8>) {
         let delay = self.net.delay(&mut self.rng, from, to);
-        self.meter.sent(from, frame.len());
+        self.meter.record_sent(from, frame.len());
         if let Some((conn, due)) = self.net.push(self.now, from, to, delay, frame) {
-            self.at(due, Event::News(to, News::Deliver { conn, from }));
+            self.schedule_at(due, Event::Daemon(to, DaemonEvent::Deliver { conn, from }));
         }
     }
 
@@ -83,9 +83,9 @@ impl World {
         let frame = self.net.deliver(conn, from, to)?;
         self.trace.step(self.now, 3, &[from as u8, to as u8]);
         self.trace.content(self.now, 4, &frame);
-        self.meter.heard(to, frame.len());
+        self.meter.record_received(to, frame.len());
         let from_node = self.hosts[from].config.node;
-        let lied_to = self.is_lied_to(to, from, &frame);
+        let lied_to = self.intercept_chunk_request(to, from, &frame);
         (!lied_to).then_some(Input::Control { from: from_node, frame })
     }
 
@@ -94,87 +94,92 @@ impl World {
         self.net.close(a, b);
         self.trace.step(self.now, 5, &[a as u8, b as u8]);
         let (first, second) = (self.hosts[a].config.node, self.hosts[b].config.node);
-        self.flow();
+        self.advance_transfers();
         self.bulk.forget(a, b);
-        self.flow();
+        self.advance_transfers();
         self.feed(a, Input::Connection(ConnectionEvent::Disconnected { node: second }));
         self.feed(b, Input::Connection(ConnectionEvent::Disconnected { node: first }));
     }
 
     pub(crate) fn hang_up(&mut self, host: Host, node: NodeId, reason: &str) {
-        let Some(other) = self.names.get(&node).copied() else { return };
+        let Some(other) = self.host_by_node.get(&node).copied() else { return };
         self.note(&format!("host {host} hangs up on {other}: {reason}"));
         if let Some(conn) = self.net.between(host, other) {
-            self.after(Duration::from_micros(1), Event::Cut { conn });
+            self.schedule_in(Duration::from_micros(1), Event::Cut { conn });
         }
     }
 
-    pub(crate) fn partition(&mut self, ways: &[(Host, Host)]) {
-        self.flow();
-        for conn in self.net.block(ways) {
+    pub(crate) fn partition(&mut self, directions: &[(Host, Host)]) {
+        self.advance_transfers();
+        for conn in self.net.block(directions) {
             // Keep-alive notices in the end, unless the partition is over before.
-            let delay = Duration::from_secs(3) + self.within(Duration::from_secs(12));
-            self.after(delay, Event::KeepAlive { conn });
+            let delay = Duration::from_secs(3) + self.random_up_to(Duration::from_secs(12));
+            self.schedule_in(delay, Event::KeepAlive { conn });
         }
     }
 
     /// Removes one fault from each direction, and delivers what waited in those that are free now.
-    pub(crate) fn heal(&mut self, ways: &[(Host, Host)]) {
-        let owed = self.net.unblock(ways);
-        if self.net.is_whole() {
+    pub(crate) fn heal(&mut self, directions: &[(Host, Host)]) {
+        let owed = self.net.unblock(directions);
+        if self.net.is_fully_connected() {
             self.note("the network is whole");
         }
         for (conn, [from, to], owed) in owed {
             for _ in 0..owed {
                 let delay = Duration::from_millis(1);
-                self.after(delay, Event::News(to, News::Deliver { conn, from }));
+                self.schedule_in(delay, Event::Daemon(to, DaemonEvent::Deliver { conn, from }));
             }
         }
-        self.flow();
+        self.advance_transfers();
     }
 
     // --- chunks ----------------------------------------------------------------------------------
 
     pub(crate) fn upload(&mut self, from: Host, node: NodeId, object: ObjectId, index: u32) {
-        let Some(to) = self.names.get(&node).copied() else { return };
-        if self.lies_in_bulk(from, to, object, index) {
+        let Some(to) = self.host_by_node.get(&node).copied() else { return };
+        if self.sabotage_upload(from, to, object, index) {
             return;
         }
-        let chunks = self.catalog.get(&object.release).map(|made| made.chunks(object.part));
+        let chunks = self.catalog.get(&object.release).map(|built| built.chunks(object.part));
         let chunk = chunks
             .or_else(|| self.portions.get(&object.release))
             .and_then(|it| it.get(index as usize));
         let chunk = chunk.filter(|_| self.hosts[from].store.has(object, index)).copied();
         let Some((conn, chunk)) = self.net.between(from, to).zip(chunk) else {
             let delay = Duration::from_millis(1);
-            return self
-                .after(delay, Event::News(from, News::UploadFails { to: node, object, index }));
+            return self.schedule_in(
+                delay,
+                Event::Daemon(from, DaemonEvent::UploadFailed { to: node, object, index }),
+            );
         };
-        self.flow(); // transfers in progress have had their old share until now
+        self.advance_transfers(); // transfers in progress have had their old share until now
         self.bulk.push(from, to, Transfer::new(conn, object, index, chunk.len));
-        self.flow();
+        self.advance_transfers();
     }
 
     pub(crate) fn cancel_upload(&mut self, from: Host, to: NodeId, object: ObjectId, index: u32) {
-        let Some(to) = self.names.get(&to).copied() else { return };
-        self.flow();
+        let Some(to) = self.host_by_node.get(&to).copied() else { return };
+        self.advance_transfers();
         self.bulk.cancel(from, to, object, index);
-        self.flow();
+        self.advance_transfers();
     }
 
     /// Advances the transfers: complete chunks leave, and the rest share the links anew.
-    pub(crate) fn flow(&mut self) {
+    pub(crate) fn advance_transfers(&mut self) {
         for (from, to, transfer) in self.bulk.advance(self.now) {
-            self.after(Duration::ZERO, Event::News(from, News::Uploaded { to, transfer }));
+            self.schedule_in(
+                Duration::ZERO,
+                Event::Daemon(from, DaemonEvent::Uploaded { to, transfer }),
+            );
         }
         let Self { bulk, net, .. } = self;
-        if let Some((version, delay)) = bulk.share(|from, to| net.is_blocked(from, to)) {
-            self.after(delay, Event::Flow { version });
+        if let Some((version, delay)) = bulk.reallocate(|from, to| net.is_blocked(from, to)) {
+            self.schedule_in(delay, Event::AdvanceTransfers { version });
         }
     }
 
     /// Handles a chunk that has left its sender. Returns what the sender hears.
-    pub(crate) fn uploaded(&mut self, from: Host, to: Host, transfer: Transfer) -> Input {
+    pub(crate) fn finish_upload(&mut self, from: Host, to: Host, transfer: Transfer) -> Input {
         let Transfer { conn, object, index, .. } = transfer;
         let open = self.net.between(from, to) == Some(conn);
         let node = self.hosts[to].config.node;
@@ -182,15 +187,20 @@ impl World {
             return Input::Transfer(TransferEvent::UploadFailed { to: node, object, index });
         }
         if object.part == ReleasePart::Content {
-            self.meter.sent_chunk(from, to);
+            self.meter.record_chunk(from, to);
         }
         let delay = self.net.delay(&mut self.rng, from, to);
-        self.after(delay, Event::News(to, News::Arrived { from, transfer }));
+        self.schedule_in(delay, Event::Daemon(to, DaemonEvent::ChunkArrived { from, transfer }));
         Input::Transfer(TransferEvent::Uploaded { to: node, object, index })
     }
 
     /// Handles a chunk that has reached its receiver. Returns what the receiver hears.
-    pub(crate) fn arrived(&mut self, from: Host, to: Host, transfer: Transfer) -> Option<Input> {
+    pub(crate) fn receive_chunk(
+        &mut self,
+        from: Host,
+        to: Host,
+        transfer: Transfer,
+    ) -> Option<Input> {
         let Transfer { conn, object, index, .. } = transfer;
         if self.net.between(from, to) != Some(conn) || self.hosts[to].daemon.is_none() {
             return None;
@@ -202,13 +212,16 @@ impl World {
             return Some(Input::Transfer(TransferEvent::Corrupt { from: node, object, index }));
         }
         let (daemon_run, delay) =
-            (self.hosts[to].daemon_run, self.within(Duration::from_millis(20)));
-        self.after(delay, Event::News(to, News::Written { daemon_run, from: node, object, index }));
+            (self.hosts[to].daemon_run, self.random_up_to(Duration::from_millis(20)));
+        self.schedule_in(
+            delay,
+            Event::Daemon(to, DaemonEvent::ChunkWritten { daemon_run, from: node, object, index }),
+        );
         None
     }
 
     /// Writes a chunk that has arrived. Returns what the daemon hears.
-    pub(crate) fn written(
+    pub(crate) fn write_chunk(
         &mut self,
         host: Host,
         daemon_run: u64,
@@ -220,18 +233,24 @@ impl World {
         if machine.daemon_run != daemon_run {
             return None;
         }
-        if machine.full {
+        if machine.is_disk_full {
             let (release, reason) = (object.release, "no space left on device".to_owned());
             return Some(Input::Store(StoreEvent::Failed { release, reason }));
         }
         if self.portions.contains_key(&object.release) {
-            self.tally.happened("chunk before its release");
+            self.tally.record("chunk before its release");
         }
         let verified = TransferEvent::Verified { from, object, index };
         machine.store.put(object, index).then_some(Input::Transfer(verified))
     }
 
-    pub(crate) fn corrupt(&mut self, conn: ConnId, ends: [Host; 2], object: ObjectId, index: u32) {
+    pub(crate) fn deliver_corrupt_chunk(
+        &mut self,
+        conn: ConnId,
+        ends: [Host; 2],
+        object: ObjectId,
+        index: u32,
+    ) {
         let [from, to] = ends;
         if self.net.between(from, to) == Some(conn) {
             let from = self.hosts[from].config.node;
@@ -240,24 +259,24 @@ impl World {
     }
 
     /// Breaks some random connections. Returns whether there are any.
-    pub(crate) fn cut_some(&mut self, count: usize) -> bool {
-        let mut all = self.net.all();
+    pub(crate) fn cut_random_connections(&mut self, count: usize) -> bool {
+        let mut all = self.net.connections();
         self.rng.shuffle(&mut all);
         all.truncate(count);
         for conn in &all {
-            let delay = self.within(Duration::from_millis(200));
-            self.after(delay, Event::Cut { conn: *conn });
+            let delay = self.random_up_to(Duration::from_millis(200));
+            self.schedule_in(delay, Event::Cut { conn: *conn });
         }
         !all.is_empty()
     }
 
     /// Returns the directions between a host with some others, and all the rest.
-    pub(crate) fn ways_around(&mut self, host: Host, others: usize) -> Vec<(Host, Host)> {
+    pub(crate) fn directions_to_isolate(&mut self, host: Host, others: usize) -> Vec<(Host, Host)> {
         let mut all: Vec<Host> = (0..self.hosts.len()).filter(|it| *it != host).collect();
         self.rng.shuffle(&mut all);
         let rest = all.split_off(others.min(all.len()));
         all.push(host);
-        let ways = all.iter().flat_map(|a| rest.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
-        ways.collect()
+        let directions = all.iter().flat_map(|a| rest.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
+        directions.collect()
     }
 }

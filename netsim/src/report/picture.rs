@@ -7,71 +7,72 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
-use crate::report::timeline::{Daemon, Held, Span, Stand, Timeline};
+use crate::report::timeline::{DaemonState, HostState, PermitState, Span, Timeline};
 
-const LEFT: f64 = 90.0;
+const LEFT_MARGIN: f64 = 90.0;
 const WIDTH: f64 = 1180.0;
-const ROW: f64 = 22.0;
-const TOP: f64 = 92.0;
-const PANEL: f64 = 90.0;
+const ROW_HEIGHT: f64 = 22.0;
+const TOP_MARGIN: f64 = 92.0;
+const PANEL_HEIGHT: f64 = 90.0;
 
 /// Colors of a service that serves, by its release.
-const RELEASES: [&str; 6] = ["#b7dfc4", "#a9cce8", "#d7c3ea", "#f2d9a6", "#bfe3e0", "#e6c6cf"];
-const TAKEN: &str = "#f08c2e";
-const OUT: &str = "#c62f2f";
+const RELEASE_COLORS: [&str; 6] =
+    ["#b7dfc4", "#a9cce8", "#d7c3ea", "#f2d9a6", "#bfe3e0", "#e6c6cf"];
+const TAKEN_DOWN_COLOR: &str = "#f08c2e";
+const OUT_OF_SERVICE_COLOR: &str = "#c62f2f";
 
 /// Seconds between two marks of the axis. The first value that leaves room for the labels is used.
-const MARKS: [u64; 6] = [5, 10, 30, 60, 120, 300];
+const AXIS_STEPS: [u64; 6] = [5, 10, 30, 60, 120, 300];
 
 const STYLE: &str = "text{font:12px sans-serif;fill:#222}.small{font-size:10px;fill:#555}\
                      .title{font-size:16px;font-weight:bold}.axis{stroke:#ddd}.fault{stroke:#c62f2f;\
                      stroke-dasharray:2 2;stroke-opacity:.5}.line{fill:none;stroke-width:1.8}";
 
 pub(crate) fn draw(timeline: &Timeline, title: &str) -> String {
-    let picture = Picture { timeline, colours: colours(timeline), out: String::new() };
+    let picture = Picture { timeline, colors: release_colors(timeline), out: String::new() };
     picture.draw(title)
 }
 
-fn colours(timeline: &Timeline) -> BTreeMap<ReleaseId, &'static str> {
+fn release_colors(timeline: &Timeline) -> BTreeMap<ReleaseId, &'static str> {
     let mut first: Vec<_> =
         timeline.spread.iter().map(|(id, steps)| (steps.first(), *id)).collect();
     first.sort();
-    first.into_iter().map(|(_, id)| id).zip(RELEASES.into_iter().cycle()).collect_map()
+    first.into_iter().map(|(_, id)| id).zip(RELEASE_COLORS.into_iter().cycle()).collect_map()
 }
 
 struct Picture<'a> {
     timeline: &'a Timeline,
-    colours: BTreeMap<ReleaseId, &'static str>,
+    colors: BTreeMap<ReleaseId, &'static str>,
     out: String,
 }
 
 impl Picture<'_> {
     fn draw(mut self, title: &str) -> String {
-        let rows = self.timeline.hosts.len() as f64 * ROW;
-        let height = TOP + rows + 2.0 * PANEL + 90.0;
+        let rows = self.timeline.hosts.len() as f64 * ROW_HEIGHT;
+        let height = TOP_MARGIN + rows + 2.0 * PANEL_HEIGHT + 90.0;
         let _ = write!(
             self.out,
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {} {height}\"><style>{STYLE}</style>\
              <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>",
-            LEFT + WIDTH + 30.0,
+            LEFT_MARGIN + WIDTH + 30.0,
         );
         self.text(12.0, 24.0, "title", title);
         self.legend();
-        let bottom = TOP + rows + 2.0 * PANEL + 50.0;
+        let bottom = TOP_MARGIN + rows + 2.0 * PANEL_HEIGHT + 50.0;
         self.axis(bottom);
         for (host, spans) in self.timeline.hosts.iter().enumerate() {
-            self.row(TOP + host as f64 * ROW, host, spans);
+            self.row(TOP_MARGIN + host as f64 * ROW_HEIGHT, host, spans);
         }
         self.faults(bottom);
-        self.cap(TOP + rows + 20.0);
-        self.spread(TOP + rows + PANEL + 40.0);
+        self.cap(TOP_MARGIN + rows + 20.0);
+        self.spread(TOP_MARGIN + rows + PANEL_HEIGHT + 40.0);
         self.out.push_str("</svg>\n");
         self.out
     }
 
     fn x(&self, at: Duration) -> f64 {
         let whole = self.timeline.end.as_secs_f64().max(1.0);
-        LEFT + WIDTH * at.as_secs_f64() / whole
+        LEFT_MARGIN + WIDTH * at.as_secs_f64() / whole
     }
 
     fn text(&mut self, x: f64, y: f64, class: &str, text: &str) {
@@ -79,30 +80,30 @@ impl Picture<'_> {
         let _ = write!(self.out, "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{text}</text>");
     }
 
-    fn rect(&mut self, [x, y, width, height]: [f64; 4], fill: &str, says: &str) {
-        let says = escape(says);
+    fn rect(&mut self, [x, y, width, height]: [f64; 4], fill: &str, tooltip: &str) {
+        let tooltip = escape(tooltip);
         let _ = write!(
             self.out,
             "<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" \
-             fill=\"{fill}\"><title>{says}</title></rect>",
+             fill=\"{fill}\"><title>{tooltip}</title></rect>",
         );
     }
 
     fn legend(&mut self) {
         let all = [
-            (RELEASES[0], "serves, a colour for each release"),
-            (TAKEN, "taken down by its agent"),
-            (OUT, "out of service otherwise"),
-            (permit(Held::Granted), "permit granted"),
-            (permit(Held::Begun), "permit begun"),
-            (daemon(Daemon::Leads), "daemon leads"),
-            (daemon(Daemon::StandsStill), "stands still"),
-            (daemon(Daemon::Down), "daemon down"),
-            (daemon(Daemon::Lost), "machine gone"),
+            (RELEASE_COLORS[0], "serves, a colour for each release"),
+            (TAKEN_DOWN_COLOR, "taken down by its agent"),
+            (OUT_OF_SERVICE_COLOR, "out of service otherwise"),
+            (permit_color(PermitState::Granted), "permit granted"),
+            (permit_color(PermitState::Begun), "permit begun"),
+            (daemon_color(DaemonState::Leads), "daemon leads"),
+            (daemon_color(DaemonState::StandsStill), "stands still"),
+            (daemon_color(DaemonState::Down), "daemon down"),
+            (daemon_color(DaemonState::Lost), "machine gone"),
         ];
         let mut x = 12.0;
-        for (colour, text) in all {
-            self.rect([x, 40.0, 12.0, 10.0], colour, text);
+        for (color, text) in all {
+            self.rect([x, 40.0, 12.0, 10.0], color, text);
             self.text(x + 16.0, 49.0, "small", text);
             x += 34.0 + 5.6 * text.len() as f64;
         }
@@ -110,11 +111,11 @@ impl Picture<'_> {
 
     fn axis(&mut self, bottom: f64) {
         let end = self.timeline.end.as_secs();
-        let step = MARKS.into_iter().find(|step| end / step <= 20).unwrap_or(600);
+        let step = AXIS_STEPS.into_iter().find(|step| end / step <= 20).unwrap_or(600);
         for at in (0..=end).step_by(usize::try_from(step).unwrap_or(600)) {
             let x = self.x(Duration::from_secs(at));
-            self.line([x, TOP - 8.0, x, bottom], "axis");
-            self.text(x + 2.0, TOP - 10.0, "small", &format!("{at} s"));
+            self.line([x, TOP_MARGIN - 8.0, x, bottom], "axis");
+            self.text(x + 2.0, TOP_MARGIN - 10.0, "small", &format!("{at} s"));
         }
     }
 
@@ -131,24 +132,24 @@ impl Picture<'_> {
         for (at, span) in spans.iter().enumerate() {
             let until = spans.get(at + 1).map_or(self.timeline.end, |next| next.since);
             let (x, width) = (self.x(span.since), self.x(until) - self.x(span.since));
-            let stand = span.stand;
-            let says = format!("host {host}, {:.1?} to {until:.1?}: {stand:?}", span.since);
-            self.rect([x, y + 4.0, width, 11.0], self.service(stand), &says);
-            if stand.permit != Held::None {
-                self.rect([x, y + 1.0, width, 3.0], permit(stand.permit), &says);
+            let state = span.state;
+            let tooltip = format!("host {host}, {:.1?} to {until:.1?}: {state:?}", span.since);
+            self.rect([x, y + 4.0, width, 11.0], self.service_color(state), &tooltip);
+            if state.permit != PermitState::None {
+                self.rect([x, y + 1.0, width, 3.0], permit_color(state.permit), &tooltip);
             }
-            if stand.daemon != Daemon::Up {
-                self.rect([x, y + 15.0, width, 4.0], daemon(stand.daemon), &says);
+            if state.daemon != DaemonState::Up {
+                self.rect([x, y + 15.0, width, 4.0], daemon_color(state.daemon), &tooltip);
             }
         }
     }
 
-    fn service(&self, stand: Stand) -> &'static str {
-        match stand.serves {
-            Some(release) => self.colours.get(&release).copied().unwrap_or(RELEASES[0]),
-            None if stand.daemon == Daemon::Lost => "#eee",
-            None if stand.taken => TAKEN,
-            None => OUT,
+    fn service_color(&self, state: HostState) -> &'static str {
+        match state.serves {
+            Some(release) => self.colors.get(&release).copied().unwrap_or(RELEASE_COLORS[0]),
+            None if state.daemon == DaemonState::Lost => "#eee",
+            None if state.taken => TAKEN_DOWN_COLOR,
+            None => OUT_OF_SERVICE_COLOR,
         }
     }
 
@@ -157,7 +158,7 @@ impl Picture<'_> {
             let (x, text) = (self.x(*at), escape(text));
             let _ = write!(
                 self.out,
-                "<line x1=\"{x:.1}\" y1=\"{TOP}\" x2=\"{x:.1}\" y2=\"{bottom:.1}\" class=\"fault\">\
+                "<line x1=\"{x:.1}\" y1=\"{TOP_MARGIN}\" x2=\"{x:.1}\" y2=\"{bottom:.1}\" class=\"fault\">\
                  <title>{at:.1?} {text}</title></line>",
             );
         }
@@ -171,24 +172,24 @@ impl Picture<'_> {
         let most = most.unwrap_or(1).max(1);
         let open: Vec<_> = cap.iter().map(|(at, open, _)| (*at, *open)).collect();
         let limit: Vec<_> = cap.iter().map(|(at, _, limit)| (*at, *limit as usize)).collect();
-        self.text(LEFT - 16.0, top + 8.0, "small", &most.to_string());
-        self.steps(top, most, &limit, OUT);
-        self.steps(top, most, &open, permit(Held::Begun));
+        self.text(LEFT_MARGIN - 16.0, top + 8.0, "small", &most.to_string());
+        self.steps(top, most, &limit, OUT_OF_SERVICE_COLOR);
+        self.steps(top, most, &open, permit_color(PermitState::Begun));
     }
 
     fn spread(&mut self, top: f64) {
         self.text(12.0, top + 14.0, "", "staged");
         self.text(12.0, top + 28.0, "small", "hosts");
         let hosts = self.timeline.hosts.len().max(1);
-        self.text(LEFT - 16.0, top + 8.0, "small", &hosts.to_string());
+        self.text(LEFT_MARGIN - 16.0, top + 8.0, "small", &hosts.to_string());
         for (release, steps) in &self.timeline.spread {
-            let colour = self.colours.get(release).copied().unwrap_or(RELEASES[0]);
-            self.steps(top, hosts, steps, colour);
+            let color = self.colors.get(release).copied().unwrap_or(RELEASE_COLORS[0]);
+            self.steps(top, hosts, steps, color);
         }
     }
 
-    fn steps(&mut self, top: f64, most: usize, steps: &[(Duration, usize)], colour: &str) {
-        let y = |value: usize| top + (PANEL - 20.0) * (1.0 - value as f64 / most as f64);
+    fn steps(&mut self, top: f64, most: usize, steps: &[(Duration, usize)], color: &str) {
+        let y = |value: usize| top + (PANEL_HEIGHT - 20.0) * (1.0 - value as f64 / most as f64);
         let mut points = String::new();
         for (at, (since, value)) in steps.iter().enumerate() {
             let until = steps.get(at + 1).map_or(self.timeline.end, |next| next.0);
@@ -196,25 +197,25 @@ impl Picture<'_> {
             let _ = write!(points, "{from:.1},{y:.1} {to:.1},{y:.1} ");
         }
         let _ =
-            write!(self.out, "<polyline points=\"{points}\" class=\"line\" stroke=\"{colour}\"/>",);
+            write!(self.out, "<polyline points=\"{points}\" class=\"line\" stroke=\"{color}\"/>",);
     }
 }
 
-fn permit(held: Held) -> &'static str {
+fn permit_color(held: PermitState) -> &'static str {
     match held {
-        Held::None => "none",
-        Held::Granted => "#8fb4ff",
-        Held::Begun => "#1f4fd8",
+        PermitState::None => "none",
+        PermitState::Granted => "#8fb4ff",
+        PermitState::Begun => "#1f4fd8",
     }
 }
 
-fn daemon(daemon: Daemon) -> &'static str {
+fn daemon_color(daemon: DaemonState) -> &'static str {
     match daemon {
-        Daemon::Up => "none",
-        Daemon::Leads => "#7a5af5",
-        Daemon::StandsStill => "#999",
-        Daemon::Down => "#222",
-        Daemon::Lost => "#000",
+        DaemonState::Up => "none",
+        DaemonState::Leads => "#7a5af5",
+        DaemonState::StandsStill => "#999",
+        DaemonState::Down => "#222",
+        DaemonState::Lost => "#000",
     }
 }
 

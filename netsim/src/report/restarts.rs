@@ -9,52 +9,52 @@ use baton_rollout::cluster::ClusterState;
 
 /// Times of a closed permit, in virtual time from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restart {
+pub struct RestartTimes {
     /// Time of the grant.
     pub granted: Duration,
     /// Number of times that the holder asked another node to let it begin.
-    pub asked: u32,
+    pub begin_requests: u32,
     /// Time of the first `Begin`, if any.
     pub begun: Option<Duration>,
     /// Time of the close.
     pub closed: Duration,
 }
 
-impl Restart {
+impl RestartTimes {
     /// Returns the time from grant to close.
-    pub fn took(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         self.closed - self.granted
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Restarts {
-    open: BTreeMap<PermitId, Restart>,
-    closed: Vec<Restart>,
+pub(crate) struct RestartTracker {
+    open: BTreeMap<PermitId, RestartTimes>,
+    closed: Vec<RestartTimes>,
     granted: u64,
 }
 
-impl Restarts {
+impl RestartTracker {
     /// Records the permits in a new state of the log.
     pub(crate) fn follow(&mut self, now: Instant, cluster: &ClusterState) {
         let now = now.since(Instant::ZERO);
         let over = |id: &PermitId| !cluster.permits().contains_key(id);
         let closed: Vec<_> = self.open.keys().copied().filter(over).collect();
         for id in closed {
-            self.closed.extend(self.open.remove(&id).map(|it| Restart { closed: now, ..it }));
+            self.closed.extend(self.open.remove(&id).map(|it| RestartTimes { closed: now, ..it }));
         }
         for permit in cluster.permits().values() {
             let restart = self.open.entry(permit.id).or_insert_with(|| {
                 self.granted += 1;
-                Restart { granted: now, asked: 0, begun: None, closed: now }
+                RestartTimes { granted: now, begin_requests: 0, begun: None, closed: now }
             });
             restart.begun = restart.begun.or(permit.has_begun().then_some(now));
         }
     }
 
-    pub(crate) fn asked(&mut self, permit: PermitId) {
+    pub(crate) fn record_begin_request(&mut self, permit: PermitId) {
         if let Some(restart) = self.open.get_mut(&permit) {
-            restart.asked = restart.asked.saturating_add(1);
+            restart.begin_requests = restart.begin_requests.saturating_add(1);
         }
     }
 
@@ -63,7 +63,7 @@ impl Restarts {
     }
 
     /// Returns the closed permits, in the order in which they closed.
-    pub(crate) fn into_closed(self) -> Vec<Restart> {
+    pub(crate) fn into_closed(self) -> Vec<RestartTimes> {
         self.closed
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// Counters of one run, or of many together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Tally {
+pub struct SimulationTally {
     /// Number of runs.
     pub seeds: u64,
     /// Records in the trace: frames, wake-ups, steps of the log, and notes.
@@ -45,9 +45,9 @@ pub(crate) fn count(counts: &mut BTreeMap<&'static str, u64>, kind: &'static str
     *counts.entry(kind).or_default() += 1;
 }
 
-impl Tally {
+impl SimulationTally {
     /// Records a step that has happened in this run.
-    pub(crate) fn happened(&mut self, step: &'static str) {
+    pub(crate) fn record(&mut self, step: &'static str) {
         self.steps.insert(step, 1);
     }
 

@@ -14,17 +14,17 @@ use crate::invariants::cap;
 
 /// State of a host at one observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stand {
+pub(crate) struct HostState {
     /// Release that the host serves.
     pub(crate) serves: Option<ReleaseId>,
     /// Whether the service is down because its agent took it out of action.
     pub(crate) taken: bool,
-    pub(crate) daemon: Daemon,
-    pub(crate) permit: Held,
+    pub(crate) daemon: DaemonState,
+    pub(crate) permit: PermitState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Daemon {
+pub(crate) enum DaemonState {
     Up,
     Leads,
     StandsStill,
@@ -33,7 +33,7 @@ pub(crate) enum Daemon {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum PermitState {
     None,
     Granted,
     Begun,
@@ -43,7 +43,7 @@ pub(crate) enum Held {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
     pub(crate) since: Duration,
-    pub(crate) stand: Stand,
+    pub(crate) state: HostState,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -58,19 +58,19 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    pub(crate) fn look(&mut self, world: &World) {
+    pub(crate) fn sample(&mut self, world: &World) {
         let now = world.now.since(Instant::ZERO);
         self.end = now;
         self.hosts.resize(world.hosts.len(), Vec::new());
         for (host, spans) in (0..).zip(&mut self.hosts) {
-            let stand = stand(world, host);
-            if spans.last().is_none_or(|last| last.stand != stand) {
-                spans.push(Span { since: now, stand });
+            let state = host_state(world, host);
+            if spans.last().is_none_or(|last| last.state != state) {
+                spans.push(Span { since: now, state });
             }
         }
-        let cluster = world.judge.newest();
-        let open = cap::open(cluster);
-        let cap = (open, world.judge.limit());
+        let cluster = world.checker.newest();
+        let open = cap::open_permits(cluster);
+        let cap = (open, world.checker.limit());
         if self.cap.last().is_none_or(|(_, open, limit)| (*open, *limit) != cap) {
             self.cap.push((now, cap.0, cap.1));
         }
@@ -89,24 +89,24 @@ impl Timeline {
     }
 }
 
-fn stand(world: &World, host: Host) -> Stand {
+fn host_state(world: &World, host: Host) -> HostState {
     let machine = &world.hosts[host];
-    let permit = world.judge.newest().permit_of(machine.config.node);
+    let permit = world.checker.newest().permit_of(machine.config.node);
     let permit = match permit.map(Permit::has_begun) {
-        None => Held::None,
-        Some(false) => Held::Granted,
-        Some(true) => Held::Begun,
+        None => PermitState::None,
+        Some(false) => PermitState::Granted,
+        Some(true) => PermitState::Begun,
     };
     let serves = machine.service.release().filter(|_| machine.service.serves());
-    Stand { serves, taken: machine.service.taken, daemon: daemon(machine), permit }
+    HostState { serves, taken: machine.service.taken_down, daemon: daemon_state(machine), permit }
 }
 
-fn daemon(machine: &SimulatedHost) -> Daemon {
+fn daemon_state(machine: &SimulatedHost) -> DaemonState {
     match &machine.daemon {
-        _ if machine.lost => Daemon::Lost,
-        None => Daemon::Down,
-        Some(_) if machine.stopped.is_some() => Daemon::StandsStill,
-        Some(daemon) if daemon.is_leader() => Daemon::Leads,
-        Some(_) => Daemon::Up,
+        _ if machine.lost => DaemonState::Lost,
+        None => DaemonState::Down,
+        Some(_) if machine.suspended.is_some() => DaemonState::StandsStill,
+        Some(daemon) if daemon.is_leader() => DaemonState::Leads,
+        Some(_) => DaemonState::Up,
     }
 }

@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 use baton_base::time::Instant;
 
 /// Lines kept for a failure to choose from.
-const KEPT: usize = 4000;
+const LINES_MAX: usize = 4000;
 
 /// Lines about all hosts that a failure shows.
-const TAIL: usize = 40;
+const TAIL_LINES: usize = 40;
 
 /// Lines about the affected hosts that a failure shows before those.
-const CONCERNED: usize = 40;
+const AFFECTED_HOST_LINES: usize = 40;
 
 /// Bytes that are hashed at once: long pieces are hashed several times as fast as short ones.
-const STRETCH: usize = 64 * 1024;
+const HASH_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Digits of a hash that are shown: enough that no two runs share them by chance.
 const HASH_DIGITS: usize = 32;
@@ -32,7 +32,7 @@ struct Digest {
 impl Digest {
     fn add(&mut self, bytes: &[u8]) {
         self.unhashed.extend_from_slice(bytes);
-        if self.unhashed.len() >= STRETCH {
+        if self.unhashed.len() >= HASH_BUFFER_BYTES {
             self.hasher.update(&self.unhashed);
             self.unhashed.clear();
         }
@@ -50,20 +50,20 @@ pub(crate) struct Trace {
     all: Digest,
     lines: VecDeque<String>,
     events: u64,
-    loud: bool,
+    verbose: bool,
     /// Whether only lines are kept, because nobody compares the hashes.
-    pub(crate) deaf: bool,
+    pub(crate) skips_hashing: bool,
 }
 
 impl Trace {
-    pub(crate) fn new(loud: bool) -> Self {
+    pub(crate) fn new(verbose: bool) -> Self {
         Self {
             steps: Digest::default(),
             all: Digest::default(),
             lines: VecDeque::new(),
             events: 0,
-            loud,
-            deaf: false,
+            verbose,
+            skips_hashing: false,
         }
     }
 
@@ -79,7 +79,7 @@ impl Trace {
 
     fn add(&mut self, now: Instant, kind: u8, hosts: &[u8], content: &[u8]) {
         self.events += 1;
-        if self.deaf {
+        if self.skips_hashing {
             return;
         }
         let time = now.as_micros().to_le_bytes();
@@ -94,11 +94,11 @@ impl Trace {
     pub(crate) fn note(&mut self, now: Instant, text: &str) {
         self.content(now, 0, text.as_bytes());
         let line = format!("{now:?} {text}");
-        if self.loud {
+        if self.verbose {
             println!("{line}");
         }
         self.lines.push_back(line);
-        if self.lines.len() > KEPT {
+        if self.lines.len() > LINES_MAX {
             self.lines.pop_front();
         }
     }
@@ -114,14 +114,14 @@ impl Trace {
 
     /// Returns the last lines about the hosts that `reason` names, and then the last of all.
     pub(crate) fn tail(&self, reason: &str) -> Vec<String> {
-        let all = self.lines.len().saturating_sub(TAIL);
+        let all = self.lines.len().saturating_sub(TAIL_LINES);
         let hosts = hosts_in(reason);
         let concerned = self.lines.iter().take(all).filter(|line| {
             let theirs = hosts_in(line);
             hosts.iter().any(|host| theirs.contains(host))
         });
         let concerned: Vec<_> = concerned.collect();
-        let last = concerned.len().saturating_sub(CONCERNED);
+        let last = concerned.len().saturating_sub(AFFECTED_HOST_LINES);
         concerned[last..].iter().copied().chain(self.lines.iter().skip(all)).cloned().collect()
     }
 }
@@ -144,13 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_found_in_the_words_of_a_failure() {
+    fn host_numbers_are_parsed_from_a_failure_message() {
         assert_eq!(hosts_in("host 3 goes down while hosts {4, 17} are, and 2 may be"), [3, 4, 17]);
         assert_eq!(hosts_in("permit 12 is open"), Vec::<usize>::new());
     }
 
     #[test]
-    fn a_failure_shows_the_hosts_that_it_names_however_much_others_have_to_say() {
+    fn tail_includes_older_lines_about_the_hosts_in_the_failure() {
         let mut trace = Trace::new(false);
         trace.note(Instant::ZERO, "host 3 starts");
         for _ in 0..100 {
@@ -158,6 +158,6 @@ mod tests {
         }
         let tail = trace.tail("host 3 is at fault");
         assert!(tail.iter().any(|line| line.contains("host 3 starts")));
-        assert_eq!(tail.len(), TAIL + 1);
+        assert_eq!(tail.len(), TAIL_LINES + 1);
     }
 }

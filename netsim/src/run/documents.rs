@@ -10,23 +10,23 @@ use baton_rollout::cluster::document::ports::slot_ports;
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::slot::{SideBySide, Slot};
 
+use super::driver::RunDriver;
 use super::mesh::group;
-use super::operators::ask;
-use super::stages::Director;
+use super::operators::submit;
 use crate::engine::world::World;
 
 /// Looks of the director between two changes, on average.
-const CHANGE_EVERY: u64 = 40;
+const POLLS_PER_CHANGE: u64 = 40;
 
-impl Director {
+impl RunDriver {
     pub(super) fn edit_document(&self, world: &mut World) {
         if !self.options.documents {
             return;
         }
-        take_ports(world);
-        if world.now < self.plan.last && world.rng.chance(1, CHANGE_EVERY) {
+        apply_new_ports(world);
+        if world.now < self.plan.ends_at && world.rng.chance(1, POLLS_PER_CHANGE) {
             let (mut document, step) =
-                (world.judge.newest().document(&group()), world.rng.below(3));
+                (world.checker.newest().document(&group()), world.rng.below(3));
             let next = |port: Option<u16>, first| Some(port.map_or(first, |port| port + 1));
             let all = self.server_names(world);
             if step == 0 && document.servers.len() >= all.len() {
@@ -37,19 +37,19 @@ impl Director {
                 document.second_port =
                     next(document.second_port, 20_000).filter(|_| self.options.two_slots);
             }
-            self.order(world, &document);
+            self.submit_document(world, &document);
         }
-        let cluster = world.judge.newest();
+        let cluster = world.checker.newest();
         let idle = cluster
             .groups()
             .get(&group())
-            .filter(|group| group.active().is_none() && world.now < self.plan.last);
+            .filter(|group| group.active().is_none() && world.now < self.plan.ends_at);
         if let Some(name) = idle.and_then(|group| {
             Some(cluster.members().get(group.settings.edits.leaving.first()?)?.name.clone())
         }) && world.rng.chance(1, 10)
         {
-            let host = self.anybody(world);
-            ask(
+            let host = self.random_operator_host(world);
+            submit(
                 world,
                 host,
                 Operation::Restart { group: group(), node: Some(name), person: "ann".to_owned() },
@@ -58,15 +58,15 @@ impl Director {
     }
 
     /// Names the servers again that were taken out.
-    pub(super) fn mend_document(&self, world: &mut World) {
-        let cluster = world.judge.newest();
+    pub(super) fn restore_document(&self, world: &mut World) {
+        let cluster = world.checker.newest();
         let edits = cluster.groups().get(&group()).map(|group| &group.settings.edits);
         if edits.is_some_and(|edits| !edits.leaving.is_empty() || !edits.dismissed.is_empty()) {
             let document = GroupDocument {
                 servers: self.server_names(world).into_iter().collect_set(),
                 ..cluster.document(&group())
             };
-            self.order(world, &document);
+            self.submit_document(world, &document);
         }
     }
 
@@ -75,34 +75,34 @@ impl Director {
             world.hosts.iter().filter(|machine| !machine.lost && !machine.config.groups.is_empty());
         servers
             .filter_map(|machine| {
-                Some(world.judge.newest().members().get(&machine.config.node)?.name.clone())
+                Some(world.checker.newest().members().get(&machine.config.node)?.name.clone())
             })
             .collect()
     }
 
-    fn order(&self, world: &mut World, document: &GroupDocument) {
-        let cluster = world.judge.newest();
+    fn submit_document(&self, world: &mut World, document: &GroupDocument) {
+        let cluster = world.checker.newest();
         let order = cluster.build_replacement(
             (document, cluster.document_generation(&group())),
             |name| Err(name.to_owned()),
             "ann".to_owned(),
         );
         for command in order.and_then(|order| cluster.commands_for(&order)).unwrap_or_default() {
-            let host = self.anybody(world);
-            ask(world, host, Operation::EditGroup(Box::new(command)));
+            let host = self.random_operator_host(world);
+            submit(world, host, Operation::EditGroup(Box::new(command)));
         }
     }
 }
 
 /// Starts each daemon anew whose definition has other ports than its configuration.
-fn take_ports(world: &mut World) {
+fn apply_new_ports(world: &mut World) {
     for host in world.alive() {
         let machine = &world.hosts[host];
-        let daemon = machine.daemon.as_ref().filter(|_| machine.stopped.is_none());
+        let daemon = machine.daemon.as_ref().filter(|_| machine.suspended.is_none());
         let definition = daemon.and_then(|daemon| {
-            daemon.definitions(machine.local(world.now), |_| true)?.remove(&group())
+            daemon.definitions(machine.local_time(world.now), |_| true)?.remove(&group())
         });
-        let Some((definition, present)) =
+        let Some((definition, current)) =
             definition.zip(machine.config.groups.get(&group()).copied())
         else {
             continue;
@@ -110,23 +110,23 @@ fn take_ports(world: &mut World) {
         let second = definition
             .layout
             .second_port
-            .filter(|_| present.has_second_port())
+            .filter(|_| current.has_second_port())
             .map(SideBySide::Port);
         let next = Ports {
             service: definition.layout.port,
-            side_by_side: second.or(present.side_by_side),
-            ..present
+            side_by_side: second.or(current.side_by_side),
+            ..current
         };
-        if next == present {
+        if next == current {
             continue;
         }
         for slot in Slot::BOTH {
             if slot
-                .pick(slot_ports(present))
+                .pick(slot_ports(current))
                 .is_some_and(|port| slot.pick(slot_ports(next)) != Some(port))
             {
-                world.tally.happened("slot changes its port");
-                world.judge.port_changes(&world.hosts[host], host, slot);
+                world.tally.record("slot changes its port");
+                world.checker.check_port_change(&world.hosts[host], host, slot);
             }
         }
         world.hosts[host].config.groups.insert(group(), next);

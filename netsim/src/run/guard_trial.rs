@@ -3,11 +3,11 @@
 use baton_base::rng::Rng;
 
 use crate::invariants::users::PAUSED;
-use crate::run::seed::{Failure, Options, run};
-use crate::run::story::{End, Story};
+use crate::run::scenario::{RolloutOutcome, Scenario};
+use crate::run::seed::{SimulationFailure, SimulationOptions, run};
 
 /// Seconds that a rollout takes for each server.
-const SECONDS_EACH: u64 = 17;
+const SECONDS_PER_SERVER: u64 = 17;
 
 /// Kind of a rollout. Shares are in thousandths.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub enum GuardTrial {
 
 /// End of such a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TrialEnd {
+pub enum GuardTrialOutcome {
     /// The rollout has ended by itself.
     Done,
     /// The guard has paused it, and a person has resumed it.
@@ -75,7 +75,7 @@ impl GuardTrial {
         for fault in faults {
             text += &format!(
                 "[[fault]]\nat = {}.{}\nkind = {fault}\n",
-                rng.below(servers * SECONDS_EACH),
+                rng.below(servers * SECONDS_PER_SERVER),
                 rng.below(10)
             );
         }
@@ -86,16 +86,20 @@ impl GuardTrial {
     ///
     /// # Errors
     /// A property did not hold.
-    pub fn run(self, seed: u64) -> Result<TrialEnd, Failure> {
-        let tally = run(seed, &Options::of(Story::built_in("", &self.scenario(seed))))?.tally;
+    pub fn run(self, seed: u64) -> Result<GuardTrialOutcome, SimulationFailure> {
+        let tally = run(
+            seed,
+            &SimulationOptions::for_scenario(Scenario::built_in("", &self.scenario(seed))),
+        )?
+        .tally;
         Ok(
             match (
-                tally.rollouts.contains_key(End::RolledBack.name()),
+                tally.rollouts.contains_key(RolloutOutcome::RolledBack.name()),
                 tally.steps.contains_key(PAUSED),
             ) {
-                (true, _) => TrialEnd::RolledBack,
-                (false, true) => TrialEnd::Paused,
-                (false, false) => TrialEnd::Done,
+                (true, _) => GuardTrialOutcome::RolledBack,
+                (false, true) => GuardTrialOutcome::Paused,
+                (false, false) => GuardTrialOutcome::Done,
             },
         )
     }

@@ -8,71 +8,71 @@ use baton_protocol::node::Operation;
 use baton_rollout::cluster::maintenance::WorkState;
 
 use crate::engine::world::World;
-use crate::run::operators::ask;
-use crate::run::stages::Director;
+use crate::run::driver::RunDriver;
+use crate::run::operators::submit;
 
 /// Longest time that the work on a server takes.
-const WORK_MAX: Duration = Duration::from_secs(20);
+const WORK_DURATION_MAX: Duration = Duration::from_secs(20);
 
 /// Longest time that a server is off during a reboot.
-const OFF_MAX: Duration = Duration::from_secs(10);
+const REBOOT_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// Work after which a server leaves the mesh.
 pub(crate) const LEAVE: &str = "leave";
 
-impl Director {
+impl RunDriver {
     /// Begins the work on servers that nobody uses any more, and ends it after a while. Some commands fail, and some
     /// are killed before they can report anything.
-    pub(crate) fn work(&mut self, world: &mut World) {
-        let permits = world.judge.newest().permits().values();
+    pub(crate) fn advance_maintenance(&mut self, world: &mut World) {
+        let permits = world.checker.newest().permits().values();
         let open = permits.filter_map(|permit| {
             let maintenance = permit.maintenance().filter(|it| it.state == WorkState::Open)?;
             Some((permit.node, permit.id, maintenance.id, maintenance.ends_boot.is_some()))
         });
         for (node, permit, maintenance, reboots) in open.collect::<Vec<_>>() {
-            match self.works.get(&permit) {
+            match self.work_ends_at.get(&permit) {
                 None if may_upgrade(world, permit) => self.upgrade(world, node, permit),
-                None if is_out(world, node, permit) => self.begin(world, node, permit),
+                None if is_out(world, node, permit) => self.start_work(world, node, permit),
                 Some(ends_at) if *ends_at <= world.now => match reboots {
                     true => self.reboot(world, node, permit),
-                    false => self.end(world, node, permit, maintenance),
+                    false => self.finish_work(world, node, permit, maintenance),
                 },
                 _ => {}
             }
         }
     }
 
-    fn begin(&mut self, world: &mut World, node: NodeId, permit: PermitId) {
-        let Some(host) = world.names.get(&node).copied() else { return };
-        world.tally.happened("maintenance begun");
-        world.judge.work_begins(&world.hosts[host], host, permit);
-        let length = world.within(WORK_MAX);
-        self.works.insert(permit, world.now.after(length));
+    fn start_work(&mut self, world: &mut World, node: NodeId, permit: PermitId) {
+        let Some(host) = world.host_by_node.get(&node).copied() else { return };
+        world.tally.record("maintenance begun");
+        world.checker.record_work_start(&world.hosts[host], host, permit);
+        let length = world.random_up_to(WORK_DURATION_MAX);
+        self.work_ends_at.insert(permit, world.now.after(length));
         if world.rng.chance(1, 2) {
-            world.service_dies(host); // a new package restarts it
+            world.kill_service(host); // a new package restarts it
         }
     }
 
     /// Replaces the daemon of a server, whose service stays in use.
     fn upgrade(&mut self, world: &mut World, node: NodeId, permit: PermitId) {
-        let Some(host) = world.names.get(&node).copied() else { return };
-        world.tally.happened("upgrade under a permit");
+        let Some(host) = world.host_by_node.get(&node).copied() else { return };
+        world.tally.record("upgrade under a permit");
         world.install(host, Level::HIGHEST);
-        let length = world.within(WORK_MAX);
-        self.works.insert(permit, world.now.after(length));
+        let length = world.random_up_to(WORK_DURATION_MAX);
+        self.work_ends_at.insert(permit, world.now.after(length));
     }
 
     /// Reboots a server. Some commands are killed before they do this.
     fn reboot(&mut self, world: &mut World, node: NodeId, permit: PermitId) {
-        let Some(host) = world.names.get(&node).copied() else { return };
-        self.works.insert(permit, world.now.after(Duration::MAX));
+        let Some(host) = world.host_by_node.get(&node).copied() else { return };
+        self.work_ends_at.insert(permit, world.now.after(Duration::MAX));
         if !permit.granted_at.0.is_multiple_of(4) {
-            world.tally.happened("server rebooted");
-            world.power_cut(&[host], OFF_MAX);
+            world.tally.record("server rebooted");
+            world.power_cut(&[host], REBOOT_DURATION_MAX);
         }
     }
 
-    fn end(
+    fn finish_work(
         &mut self,
         world: &mut World,
         node: NodeId,
@@ -80,28 +80,28 @@ impl Director {
         maintenance: MaintenanceId,
     ) {
         // A command reports its end to the daemon beside it, again and again.
-        let Some(host) = world.names.get(&node).copied() else { return };
+        let Some(host) = world.host_by_node.get(&node).copied() else { return };
         if world.hosts[host].daemon.is_none() {
             return;
         }
-        self.works.insert(permit, world.now.after(WORK_MAX));
-        if world.judge.newest().maintenance_of(node).is_some_and(|it| it.work == LEAVE) {
-            world.tally.happened("server leaves");
-            return ask(world, host, Operation::Leave { person: "ann".to_owned() });
+        self.work_ends_at.insert(permit, world.now.after(WORK_DURATION_MAX));
+        if world.checker.newest().maintenance_of(node).is_some_and(|it| it.work == LEAVE) {
+            world.tally.record("server leaves");
+            return submit(world, host, Operation::Leave { person: "ann".to_owned() });
         }
         let state = match permit.granted_at.0 % 4 {
             0 => return,
             1 => WorkState::Failed { reason: "exit code 1".to_owned() },
             _ => WorkState::Succeeded,
         };
-        world.tally.happened("maintenance reported as over");
+        world.tally.record("maintenance reported as over");
         let (maintenance, person) = (Some(maintenance), "ann".to_owned());
-        ask(world, host, Operation::ReportWork { node: None, maintenance, state, person });
+        submit(world, host, Operation::ReportWork { node: None, maintenance, state, person });
     }
 
     /// Returns all servers in maintenance, and withdraws the requests.
     pub(crate) fn return_servers(&self, world: &mut World) {
-        let cluster = world.judge.newest();
+        let cluster = world.checker.newest();
         let permitted =
             cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
         let waiting = cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
@@ -110,25 +110,25 @@ impl Director {
             Some((cluster.members().get(&node)?.name.clone(), maintenance.id)).filter(|_| !returned)
         });
         for (name, maintenance) in names.collect::<Vec<_>>() {
-            let host = self.anybody(world);
+            let host = self.random_operator_host(world);
             let (node, maintenance, person) = (Some(name), Some(maintenance), "ann".to_owned());
             let state = WorkState::Returned;
-            ask(world, host, Operation::ReportWork { node, maintenance, state, person });
+            submit(world, host, Operation::ReportWork { node, maintenance, state, person });
         }
     }
 }
 
 fn may_upgrade(world: &World, permit: PermitId) -> bool {
-    let permit = world.judge.newest().permits().get(&permit).filter(|permit| permit.has_begun());
+    let permit = world.checker.newest().permits().get(&permit).filter(|permit| permit.has_begun());
     permit.and_then(|permit| permit.maintenance()).is_some_and(|it| it.is_upgrade())
 }
 
 /// Returns whether the daemon of `node` says that nobody uses the server.
 fn is_out(world: &World, node: NodeId, permit: PermitId) -> bool {
-    let machine = world.names.get(&node).and_then(|host| world.hosts.get(*host));
+    let machine = world.host_by_node.get(&node).and_then(|host| world.hosts.get(*host));
     let daemon = machine.and_then(|machine| Some((machine, machine.daemon.as_ref()?)));
     daemon.is_some_and(|(machine, daemon)| {
-        machine.stopped.is_none()
-            && daemon.agent().report(machine.local(world.now)).out_under == Some(permit)
+        machine.suspended.is_none()
+            && daemon.agent().report(machine.local_time(world.now)).out_under == Some(permit)
     })
 }

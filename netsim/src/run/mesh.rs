@@ -31,16 +31,16 @@ use baton_spec::service::{
 use baton_spec::task::TaskSummary;
 
 use crate::engine::event::Host;
-use crate::host::store::{Made, ReleaseBehavior};
+use crate::host::store::{ReleaseBehavior, SimulatedRelease};
 use crate::network::link::ZONES;
-use crate::run::shape::Shape;
+use crate::run::shape::MeshShape;
 
 /// Unix time at the start of a run.
 pub(crate) const EPOCH: u64 = 1_800_000_000;
 
 /// Seconds from the start of a run until tokens and releases expire: longer than any run, but a wall clock that is set
 /// a day ahead is past it.
-const EXPIRES_AFTER: u64 = 43_200;
+const TTL_SECONDS: u64 = 43_200;
 
 /// Time that a balancer takes to send to a service again, if no node reads the balancer.
 pub(crate) const BALANCER_DELAY: Duration = Duration::from_secs(1);
@@ -49,29 +49,29 @@ pub(crate) const BALANCER_DELAY: Duration = Duration::from_secs(1);
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Hosts whose addresses every node knows beside those of the voters: enough that one is always there.
-const BOOTSTRAP: Host = 4;
+const BOOTSTRAP_HOSTS: Host = 4;
 
 /// Number of hosts that have a token of their own.
-const OWN_TOKENS: Host = 500;
+const INDIVIDUAL_TOKENS_MAX: Host = 500;
 
 /// Voters that a new token names.
 #[derive(Default)]
-pub(crate) struct Voters {
+pub(crate) struct TokenVoters {
     pub(crate) as_of: LogIndex,
     pub(crate) hosts: BTreeMap<NodeId, Host>,
 }
 
-impl Voters {
+impl TokenVoters {
     pub(crate) fn known(&self) -> KnownVoters {
         KnownVoters { as_of: self.as_of, nodes: self.hosts.keys().copied().collect() }
     }
 
     pub(crate) fn bootstrap(&self) -> Vec<NodeAddress> {
-        self.hosts.values().copied().chain(0..BOOTSTRAP).map(address).collect()
+        self.hosts.values().copied().chain(0..BOOTSTRAP_HOSTS).map(address).collect()
     }
 }
 
-pub(crate) struct Mesh {
+pub(crate) struct MeshFixture {
     root: SecretKey,
     pub(crate) signer: Signer,
     /// Whether releases have static files.
@@ -103,7 +103,7 @@ pub(crate) fn address(host: Host) -> NodeAddress {
     name(&format!("10.{}.{}.{}:7400", number >> 16, (number >> 8) & 0xff, number & 0xff))
 }
 
-impl Mesh {
+impl MeshFixture {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         let root = SecretKey::from_seed(secret(rng));
         let signer = SecretKey::from_seed(secret(rng));
@@ -141,8 +141,9 @@ impl Mesh {
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
     /// The hosts of a very large mesh share one token, because a mesh may have only so many.
     fn token(&self, host: Host, rng: &mut Rng) -> JoinToken {
-        let (secret, uses) = if host < OWN_TOKENS { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
-        let (expires, role) = (UnixTime(EPOCH + EXPIRES_AFTER), MemberRole::Member);
+        let (secret, uses) =
+            if host < INDIVIDUAL_TOKENS_MAX { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
+        let (expires, role) = (UnixTime(EPOCH + TTL_SECONDS), MemberRole::Member);
         let terms = TokenTerms { expires, uses, role, rights: ServerRights::all() };
         JoinToken::issue(&self.root, mesh_name(), secret, terms, MeshContacts::default())
     }
@@ -153,8 +154,8 @@ impl Mesh {
     pub(crate) fn config(
         &self,
         host: Host,
-        voters: &Voters,
-        shape: &Shape,
+        voters: &TokenVoters,
+        shape: &MeshShape,
         rng: &mut Rng,
     ) -> NodeConfig {
         let role = if shape.is_witness(host) { MemberRole::Witness } else { MemberRole::Member };
@@ -216,7 +217,7 @@ impl Mesh {
         behavior: ReleaseBehavior,
         tasks: Vec<TaskSummary>,
         rng: &mut Rng,
-    ) -> Made {
+    ) -> SimulatedRelease {
         self.release_from(sequence, None, behavior, tasks, rng)
     }
 
@@ -228,7 +229,7 @@ impl Mesh {
         (version, sequence): (Version, Sequence),
         behavior: ReleaseBehavior,
         rng: &mut Rng,
-    ) -> Made {
+    ) -> SimulatedRelease {
         let (commit, author) = (commit.to_owned(), "ann".to_owned());
         let origin = Origin { repository: None, commit, author, is_modified: false };
         self.release_from(number, Some((origin, version, sequence)), behavior, Vec::new(), rng)
@@ -237,22 +238,22 @@ impl Mesh {
     fn release_from(
         &self,
         sequence: u64,
-        origin: Option<OfCommit>,
+        origin: Option<FollowerBuild>,
         behavior: ReleaseBehavior,
         tasks: Vec<TaskSummary>,
         rng: &mut Rng,
-    ) -> Made {
+    ) -> SimulatedRelease {
         let shared = (0..8).map(|at| chunk(format!("shared {at}"), 65_536));
         let own = 8 + rng.below(24);
         let own = (0..own).map(|at| chunk(format!("chunk {sequence}.{at}"), 65_536));
         let chunks: Vec<_> = shared.chain(own).collect();
-        let expires = rng.chance(1, 2).then_some(UnixTime(EPOCH + EXPIRES_AFTER));
+        let expires = rng.chance(1, 2).then_some(UnixTime(EPOCH + TTL_SECONDS));
         self.sign(sequence, behavior, chunks, (expires, tasks, origin), BALANCER_DELAY)
     }
 
     /// Creates a signed release of `count` chunks of `len` bytes, which no other release has. No balancer stands before
     /// its service.
-    pub(crate) fn plain_release(&self, sequence: u64, count: usize, len: u32) -> Made {
+    pub(crate) fn plain_release(&self, sequence: u64, count: usize, len: u32) -> SimulatedRelease {
         let own = (0..count).map(|at| chunk(format!("chunk {sequence}.{at}"), len));
         let nothing = (None, Vec::new(), None);
         self.sign(sequence, ReleaseBehavior::Good, own.collect(), nothing, Duration::ZERO)
@@ -264,9 +265,9 @@ impl Mesh {
         sequence: u64,
         behavior: ReleaseBehavior,
         tasks: Vec<TaskSummary>,
-    ) -> Made {
+    ) -> SimulatedRelease {
         let [manifest, chunks] =
-            ["manifest", "page"].map(|it| vec![chunk(format!("site's {it} {sequence}"), 4096)]);
+            ["manifest", "page"].map(|part| vec![chunk(format!("site's {part} {sequence}"), 4096)]);
         let header = Header {
             service: name("www"),
             version: name(&format!("s{sequence}")),
@@ -293,7 +294,12 @@ impl Mesh {
         };
         (service.drain.listen, service.ready.deadline) = (None, Duration::from_secs(10));
         let contents = ManifestContents { chunks: chunks.into(), service: Some(service) };
-        Made { signed: self.signer.sign(&header), manifest: manifest.into(), contents, behavior }
+        SimulatedRelease {
+            signed: self.signer.sign(&header),
+            manifest: manifest.into(),
+            contents,
+            behavior,
+        }
     }
 
     fn sign(
@@ -301,9 +307,9 @@ impl Mesh {
         sequence: u64,
         behavior: ReleaseBehavior,
         chunks: Vec<ChunkRef>,
-        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskSummary>, Option<OfCommit>),
+        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskSummary>, Option<FollowerBuild>),
         balancer_delay: Duration,
-    ) -> Made {
+    ) -> SimulatedRelease {
         let manifest = vec![chunk(format!("manifest {sequence}"), 4096)];
         let (origin, version, sequence) = match origin {
             Some((origin, version, sequence)) => (Some(origin), version, sequence),
@@ -333,12 +339,12 @@ impl Mesh {
             chunks: chunks.into(),
             service: Some(spec(balancer_delay, self.on_timeout)),
         };
-        Made { signed, manifest: manifest.into(), contents, behavior }
+        SimulatedRelease { signed, manifest: manifest.into(), contents, behavior }
     }
 }
 
 /// Origin of a release that a follower has built, with the version and the number that it has chosen.
-type OfCommit = (Origin, Version, Sequence);
+type FollowerBuild = (Origin, Version, Sequence);
 
 fn job(timeout: Duration) -> JobSummary {
     JobSummary { name: name("mail"), schedule: name("* * * * *"), timeout }

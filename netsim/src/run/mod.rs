@@ -7,17 +7,17 @@
 //!   `settled`: the required end
 
 mod documents;
+pub mod driver;
 pub mod guard_trial;
 pub(crate) mod maintenance;
 pub mod mesh;
 mod once;
 pub mod operators;
 pub mod requests;
+pub mod scenario;
 pub mod seed;
 pub(crate) mod settings;
 pub mod settled;
 pub mod shape;
 mod site;
 pub mod source;
-pub mod stages;
-pub mod story;

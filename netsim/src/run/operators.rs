@@ -18,49 +18,49 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
 use crate::invariants::freeze;
+use crate::run::driver::RunDriver;
 use crate::run::mesh::group;
-use crate::run::stages::Director;
 
 /// Interval at which operators look for something to repair.
-const MEND_EVERY: Duration = Duration::from_secs(5);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pauses of one rollout after which operators abort it instead of resuming it.
 const RESUMES_MAX: u32 = 5;
 
-impl Director {
+impl RunDriver {
     /// Asks for the newest release once the faults are over.
-    pub(crate) fn press(&mut self, world: &mut World) {
-        if world.now > self.plan.last
+    pub(crate) fn push_newest_release(&mut self, world: &mut World) {
+        if world.now > self.plan.ends_at
             && let Some(release) = self.releases.last().copied()
         {
-            self.press_for(world, release);
+            self.push_release(world, release);
         }
     }
 
     /// Repeats a request for a rollout that was refused because of a conflicting change, or resumes a paused one.
-    pub(crate) fn press_for(&mut self, world: &mut World, release: ReleaseId) {
-        if world.now != self.mended_at {
+    pub(crate) fn push_release(&mut self, world: &mut World, release: ReleaseId) {
+        if world.now != self.repaired_at {
             return;
         }
-        let host = self.anybody(world);
-        let active = world.judge.newest().groups().get(&group()).and_then(|it| it.active());
+        let host = self.random_operator_host(world);
+        let active = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
         match active.map(|active| (active.id, active.phase.clone())) {
             None => {
-                let made = world.catalog.get(&release).map(|made| made.signed.clone());
-                if let Some(header) = made {
-                    ask(world, host, Operation::Register { header });
+                let built = world.catalog.get(&release).map(|built| built.signed.clone());
+                if let Some(header) = built {
+                    submit(world, host, Operation::Register { header });
                 }
-                ask(world, host, deploy_of(release));
+                submit(world, host, deploy_forward(release));
             }
             Some(_) if self.shape.is_unattended() => {}
             Some((_, RolloutPhase::Paused { reason, .. })) if reason.contains(freeze::WINDOW) => {
-                world.tally.happened("stage held by a freeze window");
+                world.tally.record("stage held by a freeze window");
                 let order = if world.rng.chance(1, 3) {
                     RolloutOperation::Promote
                 } else {
                     RolloutOperation::Resume
                 };
-                ask(
+                submit(
                     world,
                     host,
                     Operation::Steer { group: group(), order, person: "ann".to_owned() },
@@ -80,7 +80,7 @@ impl Director {
                     order => order,
                 };
                 let (group, person) = (group(), "ann".to_owned());
-                ask(world, host, Operation::Steer { group, order, person });
+                submit(world, host, Operation::Steer { group, order, person });
             }
             // The operator brings the silent server back, or removes it.
             Some((_, RolloutPhase::Blocked { reason, .. }))
@@ -89,7 +89,7 @@ impl Director {
                 if reason.ends_with("--allow-downtime") =>
             {
                 let limits = RollbackLimits { max_unavailable: None, allow_downtime: true };
-                ask(
+                submit(
                     world,
                     host,
                     Operation::LimitRollback { group: group(), limits, person: "ann".to_owned() },
@@ -101,13 +101,14 @@ impl Director {
 
     /// Settles a task that has failed or was interrupted, and returns whether there is one.
     fn settle_task(&self, world: &mut World, host: Host) -> bool {
-        let active = world.judge.newest().groups().get(&group()).and_then(|it| it.active());
-        let unsettled = active.and_then(|it| it.tasks.iter().find(|task| task.is_unsettled()));
+        let active = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
+        let unsettled =
+            active.and_then(|rollout| rollout.tasks.iter().find(|task| task.is_unsettled()));
         let Some(task) = unsettled.map(|task| task.title.name.clone()) else { return false };
         let is_done = world.rng.chance(1, 3);
-        world.tally.happened(if is_done { "task said to be done" } else { "task ordered again" });
+        world.tally.record(if is_done { "task said to be done" } else { "task ordered again" });
         let (group, person) = (group(), "ann".to_owned());
-        ask(world, host, Operation::SettleTask { group, task, is_done, person });
+        submit(world, host, Operation::SettleTask { group, task, is_done, person });
         true
     }
 
@@ -125,44 +126,44 @@ impl Director {
         if !self.resumed.1.is_multiple_of(RESUMES_MAX) {
             return RolloutOperation::Resume;
         }
-        let made = world.catalog.get(&release);
-        if made.is_some_and(|made| made.behavior == ReleaseBehavior::Good)
+        let built = world.catalog.get(&release);
+        if built.is_some_and(|built| built.behavior == ReleaseBehavior::Good)
             && !super::settings::has_fatal_value(world)
         {
-            let rollout = world.judge.newest().groups().get(&group()).and_then(|it| it.active());
+            let rollout = world.checker.newest().groups().get(&group()).and_then(|it| it.active());
             let text = format!("progress: a good release pauses time and again: {rollout:?}");
-            world.judge.fail(&text);
+            world.checker.fail(&text);
         }
         RolloutOperation::Abort
     }
 
     /// Repairs the mesh after the faults: starts stopped nodes, removes lost ones, ends quarantines, and changes
     /// settings that block a rollout.
-    pub(crate) fn mend(&mut self, world: &mut World) {
-        if world.now.since(self.mended_at) < MEND_EVERY {
+    pub(crate) fn repair(&mut self, world: &mut World) {
+        if world.now.since(self.repaired_at) < REPAIR_INTERVAL {
             return;
         }
-        self.mended_at = world.now;
+        self.repaired_at = world.now;
         world.triggered_actions.clear();
         for host in 0..self.options.hosts {
             world.upgrade_if_too_old(host);
             world.start(host);
         }
-        self.clear_away(world);
-        self.mend_settings(world);
-        self.mend_document(world);
+        self.remove_lost_nodes(world);
+        self.repair_settings(world);
+        self.restore_document(world);
         if self.shape.is_unattended() {
             return self.seed_again(world);
         }
         self.return_servers(world);
         for host in 0..self.options.hosts {
-            self.put_back(world, host);
+            self.end_quarantine(world, host);
         }
         self.raise_cap(world);
         self.give_up_canaries(world);
         self.seed_again(world);
-        if self.outstanding(world).is_none() {
-            self.go_back(world);
+        if self.outstanding_release(world).is_none() {
+            self.roll_back_if_stuck(world);
         }
     }
 
@@ -171,22 +172,22 @@ impl Director {
     fn seed_again(&self, world: &mut World) {
         let stores = world.alive().into_iter().map(|host| &world.hosts[host].store);
         let (waiting, whole): (Vec<_>, Vec<_>) =
-            stores.map(|store| (store.unsealed(), store.sound())).unzip();
+            stores.map(|store| (store.unsealed(), store.intact())).unzip();
         let whole: BTreeSet<ReleaseId> = whole.into_iter().flatten().collect_set();
         let waiting: BTreeSet<ReleaseId> = waiting.into_iter().flatten().collect_set();
-        let lost = waiting.difference(&whole).filter(|it| world.touched.contains(it));
+        let lost = waiting.difference(&whole).filter(|it| world.damaged_releases.contains(it));
         for release in lost.copied().collect::<Vec<_>>() {
-            if let Some(made) = world.catalog.get(&release).cloned() {
-                let host = self.anybody(world);
-                world.seed(host, made);
+            if let Some(built) = world.catalog.get(&release).cloned() {
+                let host = self.random_operator_host(world);
+                world.seed(host, built);
             }
         }
     }
 
     /// Rolls back if an aborted rollout has left holders on a bad release, where they would stay until the next
     /// rollout. A good release must get ready without help.
-    fn go_back(&self, world: &mut World) {
-        let cluster = world.judge.newest();
+    fn roll_back_if_stuck(&self, world: &mut World) {
+        let cluster = world.checker.newest();
         let Some(group_now) = cluster.groups().get(&group()) else { return };
         let bad = |release: &ReleaseId| {
             world.catalog.get(release).is_none_or(|it| it.behavior != ReleaseBehavior::Good)
@@ -198,8 +199,8 @@ impl Director {
         let (Some(release), None, true) = (group_now.stable, group_now.active(), stuck) else {
             return;
         };
-        let (host, person) = (self.anybody(world), "ann".to_owned());
-        ask(
+        let (host, person) = (self.random_operator_host(world), "ann".to_owned());
+        submit(
             world,
             host,
             Operation::Deploy {
@@ -217,14 +218,14 @@ impl Director {
     /// Raises a cap that allows no restart any more because members have left. Such a cap blocks the rollout, which
     /// says so. Of a group with one member left, the operator accepts the downtime.
     fn raise_cap(&self, world: &mut World) {
-        let cluster = world.judge.newest();
+        let cluster = world.checker.newest();
         let group_now = cluster.groups().get(&group());
         let limit = group_now.map(|group| group.planned_limit(cluster.level()));
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
-            let host = self.anybody(world);
-            ask(
+            let host = self.random_operator_host(world);
+            submit(
                 world,
                 host,
                 set_group(PolicyChange {
@@ -238,35 +239,35 @@ impl Director {
 
     /// Goes on without canaries if the node beside the balancer is gone, or only one server is left.
     fn give_up_canaries(&self, world: &mut World) {
-        let Some(group) = world.judge.newest().groups().get(&group()) else { return };
+        let Some(group) = world.checker.newest().groups().get(&group()) else { return };
         let is_impossible = group.watchers.is_empty() || group.counted().count() < 2;
         if is_impossible && group.canary_stage().is_some() {
             let change = PolicyChange {
                 strategy: Some(RolloutStrategy::Rolling),
                 ..PolicyChange::default()
             };
-            let host = self.anybody(world);
-            ask(world, host, set_group(change));
+            let host = self.random_operator_host(world);
+            submit(world, host, set_group(change));
         }
     }
 
     /// Powers off nodes that are lost or were removed, states this when it overrides their permits, and removes them
     /// from the mesh. Some machines return as new nodes.
-    fn clear_away(&self, world: &mut World) {
+    fn remove_lost_nodes(&self, world: &mut World) {
         if self.shape.churn.is_some() {
-            world.keep_name_alive();
+            world.repoint_bootstrap_name();
         }
         for host in 0..self.options.hosts {
             let node = world.hosts[host].config.node;
-            let removed = world.judge.newest().removed().contains_key(&node);
-            let (odd, known) = (host % 2 == 1, world.gone.contains_key(&node));
+            let removed = world.checker.newest().removed().contains_key(&node);
+            let (odd, known) = (host % 2 == 1, world.lost_nodes.contains_key(&node));
             if removed && !known && odd {
                 world.wipe(host, Duration::from_secs(1));
             } else if removed && !known {
                 world.lose(host);
             }
         }
-        for (node, name) in world.gone.clone() {
+        for (node, name) in world.lost_nodes.clone() {
             self.replace_voter(world, node);
             self.fence(world, node, name);
         }
@@ -274,68 +275,69 @@ impl Director {
 
     /// Brings a new machine if a voter is lost and all members vote: its seat can only go to another member.
     fn replace_voter(&self, world: &mut World, node: NodeId) {
-        let cluster = world.judge.newest();
+        let cluster = world.checker.newest();
         let votes = cluster.is_voter(node);
         let spare = |host: &Host| {
             let node = world.hosts[*host].config.node;
             cluster.members().contains_key(&node) && !cluster.is_voter(node)
         };
         let spare = world.alive().iter().any(spare);
-        let place =
+        let position =
             world.hosts.iter().position(|machine| machine.lost && machine.config.node == node);
-        if let Some(host) = place.filter(|_| votes && !spare) {
-            world.after(Duration::from_secs(1), Event::Reborn { host });
+        if let Some(host) = position.filter(|_| votes && !spare) {
+            world.schedule_in(Duration::from_secs(1), Event::RejoinAsNewNode { host });
         }
     }
 
     fn fence(&self, world: &mut World, node: NodeId, name: NodeName) {
-        let asked = self.anybody(world);
+        let via = self.random_operator_host(world);
         let person = "ann".to_owned();
-        let cluster = world.judge.newest();
+        let cluster = world.checker.newest();
         let permit = cluster.permit_of(node).map(|permit| permit.id);
         let member = cluster.members().contains_key(&node) && !self.shape.is_unattended();
         // Some operators remove the node first, others override its permit first.
         let remove_first = node.0[0].is_multiple_of(2);
         if member && (permit.is_none() || remove_first) {
-            ask(world, asked, Operation::Remove { node: name, person: person.clone() });
+            submit(world, via, Operation::Remove { node: name, person: person.clone() });
         }
         if let Some(permit) = permit.filter(|_| !member || !remove_first) {
             let reason = "powered off".to_owned();
-            ask(world, asked, Operation::Override { permit, fenced: true, reason, person });
+            submit(world, via, Operation::Override { permit, fenced: true, reason, person });
         }
     }
 
-    fn put_back(&mut self, world: &mut World, host: Host) {
+    fn end_quarantine(&mut self, world: &mut World, host: Host) {
         let node = world.hosts[host].config.node;
-        let group_now = world.judge.newest().groups().get(&group());
+        let group_now = world.checker.newest().groups().get(&group());
         let member = group_now.and_then(|it| it.members.get(&node));
         if member.is_some_and(|it| it.standing == MemberState::Quarantined) {
             self.returned.insert(host);
-            let (node, asked) = (world.hosts[host].config.name.clone(), self.anybody(world));
+            let (node, via) =
+                (world.hosts[host].config.name.clone(), self.random_operator_host(world));
             let (group, person) = (group(), "ann".to_owned());
-            ask(world, asked, Operation::Quarantine { group, node, on: false, person });
+            submit(world, via, Operation::Quarantine { group, node, on: false, person });
         }
     }
 
-    pub(crate) fn is_mended(&self, world: &World) -> bool {
-        let cluster = world.judge.newest();
+    pub(crate) fn is_repaired(&self, world: &World) -> bool {
+        let cluster = world.checker.newest();
         let is_to_remove =
             |node| cluster.members().contains_key(node) && !self.shape.is_unattended();
         let left = |node| is_to_remove(node) || cluster.permit_of(*node).is_some();
-        !world.gone.keys().any(left)
+        !world.lost_nodes.keys().any(left)
     }
 }
 
-pub(crate) fn ask(world: &mut World, host: Host, operation: Operation) {
+pub(crate) fn submit(world: &mut World, host: Host, operation: Operation) {
     let event = Event::Operate { host, operation: Box::new(operation), tries: 0 };
-    world.after(Duration::from_millis(1), event);
+    world.schedule_in(Duration::from_millis(1), event);
 }
 
 pub(crate) fn set_group(change: PolicyChange) -> Operation {
     Operation::SetGroup { group: group(), change, person: "ann".to_owned() }
 }
 
-pub(crate) fn deploy_of(release: ReleaseId) -> Operation {
+pub(crate) fn deploy_forward(release: ReleaseId) -> Operation {
     deployment(release, RolloutDirection::Forward, false)
 }
 

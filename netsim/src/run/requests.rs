@@ -7,8 +7,8 @@ use baton_protocol::node::{Input, Operation, OperationError, OperationResponse};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::host::simulated_host::{Asked, Asker};
-use crate::host::store::Made;
+use crate::host::simulated_host::{OpenRequest, Requester};
+use crate::host::store::SimulatedRelease;
 use crate::report::tally::count;
 
 /// Maximum number of attempts at an operator's request.
@@ -16,58 +16,61 @@ const TRIES_MAX: u32 = 40;
 
 impl World {
     /// Stores a release on a host, as `baton seed` does.
-    pub(crate) fn seed(&mut self, host: Host, made: Made) {
-        self.note(&format!("host {host} seeds {:?}", made.signed.id()));
-        let event = self.hosts[host].store.seed(&made);
-        self.catalog.insert(made.signed.id(), made);
+    pub(crate) fn seed(&mut self, host: Host, built: SimulatedRelease) {
+        self.note(&format!("host {host} seeds {:?}", built.signed.id()));
+        let event = self.hosts[host].store.seed(&built);
+        self.catalog.insert(built.signed.id(), built);
         let daemon_run = self.hosts[host].daemon_run;
-        self.tell(host, daemon_run, Input::Store(event));
+        self.feed_if_current(host, daemon_run, Input::Store(event));
     }
 
-    pub(crate) fn operate(&mut self, host: Host, operation: Operation, tries: u32) {
+    pub(crate) fn send_operator_request(&mut self, host: Host, operation: Operation, tries: u32) {
         if self.hosts[host].daemon.is_none() {
-            return self.again(host, operation, tries);
+            return self.retry_request(host, operation, tries);
         }
-        self.request(host, operation, Asker::Operator { tries });
+        self.request(host, operation, Requester::Operator { tries });
     }
 
     /// Passes a request to the daemon of `host`, which runs.
-    pub(crate) fn request(&mut self, host: Host, operation: Operation, asker: Asker) {
+    pub(crate) fn request(&mut self, host: Host, operation: Operation, requester: Requester) {
         let machine = &mut self.hosts[host];
-        machine.requested += 1;
-        let id = RequestId(machine.requested);
-        let since = self.judge.log_end();
-        let asked = Asked { operation: operation.clone(), asker, since };
+        machine.request_count += 1;
+        let id = RequestId(machine.request_count);
+        let since = self.checker.log_end();
+        let asked = OpenRequest { operation: operation.clone(), requester, since };
         self.hosts[host].requests.insert(id, asked);
-        self.note(&format!("host {host} is asked for {}", brief(&operation)));
+        self.note(&format!("host {host} is asked for {}", describe_operation(&operation)));
         self.feed(host, Input::Operate(id, operation));
     }
 
-    pub(crate) fn answered(
+    pub(crate) fn handle_response(
         &mut self,
         host: Host,
         id: RequestId,
-        answer: Result<OperationResponse, OperationError>,
+        response: Result<OperationResponse, OperationError>,
     ) {
         let Some(asked) = self.hosts[host].requests.remove(&id) else { return };
-        let Asked { operation, asker, since } = asked;
-        self.judge.answered(&self.hosts[host], since, &operation, &answer);
-        self.note(&format!("host {host} answers {}: {answer:?}", brief(&operation)));
-        count(&mut self.tally.answers, answer_kind(&answer));
-        let is_open = matches!(answer, Err(OperationError::NoQuorum(_) | OperationError::Busy));
+        let OpenRequest { operation, requester: asker, since } = asked;
+        self.checker.on_response(&self.hosts[host], since, &operation, &response);
+        self.note(&format!("host {host} answers {}: {response:?}", describe_operation(&operation)));
+        count(&mut self.tally.answers, response_kind(&response));
+        let is_open = matches!(response, Err(OperationError::NoQuorum(_) | OperationError::Busy));
         match asker {
-            Asker::Operator { tries } if is_open && tries < TRIES_MAX => {
-                self.again(host, operation, tries)
+            Requester::Operator { tries } if is_open && tries < TRIES_MAX => {
+                self.retry_request(host, operation, tries)
             }
-            Asker::Operator { .. } => {}
-            Asker::Follower { run } => {
-                self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });
+            Requester::Operator { .. } => {}
+            Requester::Follower { run } => {
+                self.schedule_at(
+                    self.now,
+                    Event::Follower { host, run, answer: Box::new(response) },
+                );
             }
         }
     }
 
     /// Repeats an operator's request later, on another node that runs. One that is about the `asked` node itself stays there.
-    pub(crate) fn again(&mut self, asked: Host, operation: Operation, tries: u32) {
+    pub(crate) fn retry_request(&mut self, asked: Host, operation: Operation, tries: u32) {
         let other = self.rng.pick(&self.alive()).copied().unwrap_or_default();
         let host = match is_about_itself(&operation) {
             true if tries >= TRIES_MAX => return,
@@ -76,7 +79,7 @@ impl World {
         };
         let operation = Box::new(operation);
         let event = Event::Operate { host, operation, tries: tries + 1 };
-        self.after(Duration::from_secs(2), event);
+        self.schedule_in(Duration::from_secs(2), event);
     }
 }
 
@@ -89,8 +92,8 @@ fn is_about_itself(operation: &Operation) -> bool {
     )
 }
 
-fn answer_kind(answer: &Result<OperationResponse, OperationError>) -> &'static str {
-    match answer {
+fn response_kind(response: &Result<OperationResponse, OperationError>) -> &'static str {
+    match response {
         Ok(_) => "done",
         Err(OperationError::Refused(_)) => "refused",
         Err(OperationError::Conflict(_)) => "conflict",
@@ -100,7 +103,7 @@ fn answer_kind(answer: &Result<OperationResponse, OperationError>) -> &'static s
     }
 }
 
-fn brief(operation: &Operation) -> String {
+fn describe_operation(operation: &Operation) -> String {
     match operation {
         Operation::Register { header } => format!("Register({:?})", header.id()),
         other => format!("{other:?}"),

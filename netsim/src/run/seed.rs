@@ -10,16 +10,16 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::rng::Rng;
 
 use crate::engine::event::Event;
-use crate::engine::world::{World, panic_text};
-use crate::faults::plan::{Item, Plan};
-use crate::host::balancer::Traits;
+use crate::engine::world::{World, panic_message};
+use crate::faults::plan::{FaultPlan, PlanItemId};
+use crate::host::balancer::BalancerParams;
 use crate::report::picture::draw;
-use crate::report::restarts::Restart;
-use crate::report::tally::Tally;
+use crate::report::restarts::RestartTimes;
+use crate::report::tally::SimulationTally;
 use crate::report::timeline::Timeline;
-use crate::run::shape::Shape;
-use crate::run::stages::{Director, Stage};
-use crate::run::story::Story;
+use crate::run::driver::{RunDriver, RunStage};
+use crate::run::scenario::Scenario;
+use crate::run::shape::MeshShape;
 
 /// Number of events after which a run is considered endless.
 const EVENTS_MAX: u64 = 30_000_000;
@@ -29,7 +29,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct SimulationOptions {
     /// Number of hosts. The first one founds the mesh.
     pub hosts: usize,
     /// Whether faults happen.
@@ -55,16 +55,16 @@ pub struct Options {
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
-    pub without: BTreeSet<Item>,
+    pub without: BTreeSet<PlanItemId>,
     /// Scenario to run instead of what the seed would draw.
-    pub story: Option<Arc<Story>>,
+    pub scenario: Option<Arc<Scenario>>,
     /// Whether to draw a picture.
     pub picture: bool,
     /// Whether to print events as they happen.
-    pub loud: bool,
+    pub verbose: bool,
 }
 
-impl Default for Options {
+impl Default for SimulationOptions {
     fn default() -> Self {
         Self {
             hosts: 20,
@@ -80,29 +80,29 @@ impl Default for Options {
             portions: false,
             mutant: None,
             without: BTreeSet::new(),
-            story: None,
+            scenario: None,
             picture: false,
-            loud: false,
+            verbose: false,
         }
     }
 }
 
-impl Options {
+impl SimulationOptions {
     /// Returns the options for a scenario.
-    pub fn of(story: Story) -> Self {
-        let (hosts, settings) = (story.hosts, !story.new_secret.is_zero());
-        Self { hosts, settings, story: Some(Arc::new(story)), ..Self::default() }
+    pub fn for_scenario(scenario: Scenario) -> Self {
+        let (hosts, settings) = (scenario.hosts, !scenario.new_secret.is_zero());
+        Self { hosts, settings, scenario: Some(Arc::new(scenario)), ..Self::default() }
     }
 
     fn title(&self, seed: u64) -> String {
-        let about = self.story.as_ref().map(|story| story.about.clone());
+        let about = self.scenario.as_ref().map(|scenario| scenario.about.clone());
         about.unwrap_or_else(|| format!("seed {seed}"))
     }
 }
 
 /// Results of a run in which all properties held.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct SimulationSummary {
     /// Hashes of everything that happened.
     pub trace: String,
     /// Virtual time until all nodes had joined.
@@ -110,26 +110,26 @@ pub struct Summary {
     /// Virtual time of the first rollout, and of all later ones together.
     pub rollouts: [Duration; 2],
     /// Permits that were granted and closed, in the order in which they closed.
-    pub restarts: Vec<Restart>,
+    pub restarts: Vec<RestartTimes>,
     /// Statistics of the run.
-    pub tally: Tally,
+    pub tally: SimulationTally,
     /// Picture as SVG, if requested.
     pub picture: Option<String>,
 }
 
 /// Failure of a property, with the data to reproduce it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct SimulationFailure {
     /// Seed of the run.
     pub seed: u64,
     /// Options of the run.
-    pub options: Box<Options>,
+    pub options: Box<SimulationOptions>,
     /// Property that did not hold, with details.
     pub reason: String,
     /// Last events of the affected hosts, and of all hosts.
     pub tail: Vec<String>,
     /// Plan of faults.
-    pub plan: Vec<(Item, String)>,
+    pub plan: Vec<(PlanItemId, String)>,
     /// Picture as SVG, if requested.
     pub picture: Option<String>,
 }
@@ -138,27 +138,30 @@ pub struct Failure {
 ///
 /// # Errors
 /// A property did not hold, or the run did not end.
-pub fn run(seed: u64, options: &Options) -> Result<Summary, Failure> {
+pub fn run(seed: u64, options: &SimulationOptions) -> Result<SimulationSummary, SimulationFailure> {
     mutant::set(options.mutant);
     let outcome = catch_unwind(AssertUnwindSafe(|| run_to_end(seed, options)));
     mutant::set(None);
     outcome.unwrap_or_else(|panic| {
-        let reason = format!("the simulator panics: {}", panic_text(panic.as_ref()));
+        let reason = format!("the simulator panics: {}", panic_message(panic.as_ref()));
         let (options, tail, plan) = (Box::new(options.clone()), Vec::new(), Vec::new());
-        Err(Failure { seed, options, reason, tail, plan, picture: None })
+        Err(SimulationFailure { seed, options, reason, tail, plan, picture: None })
     })
 }
 
-fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
+fn run_to_end(
+    seed: u64,
+    options: &SimulationOptions,
+) -> Result<SimulationSummary, SimulationFailure> {
     let mut rng = Rng::new(seed);
-    let plan = Plan::new(rng.fork(), options.hosts, options.without.clone());
-    let mut shape = match &options.story {
-        Some(story) => story.shape(seed),
-        None if options.faults => Shape::drawn(options.hosts, &mut rng),
-        None => Shape::calm(options.hosts),
+    let plan = FaultPlan::new(rng.fork(), options.hosts, options.without.clone());
+    let mut shape = match &options.scenario {
+        Some(scenario) => scenario.shape(seed),
+        None if options.faults => MeshShape::random(options.hosts, &mut rng),
+        None => MeshShape::calm(options.hosts),
     };
-    if options.faults && options.story.is_none() {
-        shape.balancer = Traits::drawn(seed, &shape);
+    if options.faults && options.scenario.is_none() {
+        shape.balancer = BalancerParams::random(seed, &shape);
         shape.draw_options(seed);
     }
     if options.churn {
@@ -174,34 +177,34 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
         shape.job_timeout = Some(JOB_TIMEOUT);
     }
     shape.has_site = options.site;
-    let mut world = World::new(rng, &shape, options.loud);
+    let mut world = World::new(rng, &shape, options.verbose);
     world.mesh.assets = shape.assets;
     world.mesh.job_timeout = shape.job_timeout;
     world.mesh.has_once = options.once;
-    world.mesh.on_timeout = options.story.as_ref().map(|it| it.on_timeout).unwrap_or_default();
+    world.mesh.on_timeout = options.scenario.as_ref().map(|it| it.on_timeout).unwrap_or_default();
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));
-    let mut director = Director::new(options.clone(), shape, plan);
-    director.owners.are_negligent = seed % 3 == 1;
-    director.open(&mut world);
-    while director.stage != Stage::Over && world.judge.broken().is_none() {
+    let mut driver = RunDriver::new(options.clone(), shape, plan);
+    driver.owners.are_negligent = seed % 3 == 1;
+    driver.start(&mut world);
+    while driver.stage != RunStage::Over && world.checker.violation().is_none() {
         let Some(event) = world.pop() else { break };
-        if matches!(event, Event::Director) {
-            director.look(&mut world);
+        if matches!(event, Event::DriverPoll) {
+            driver.poll(&mut world);
         } else {
-            world.happen(event);
+            world.handle_event(event);
         }
         if world.trace.events() > EVENTS_MAX {
-            world.judge.fail("progress: the run does not end");
+            world.checker.fail("progress: the run does not end");
         }
     }
     let picture = world.timeline.take().map(|it| draw(&it, &options.title(seed)));
-    match world.judge.broken() {
+    match world.checker.violation() {
         Some(reason) => {
             let (reason, tail) = (reason.to_owned(), world.trace.tail(reason));
-            let (plan, options) = (director.plan.items, Box::new(options.clone()));
-            Err(Failure { seed, options, reason, tail, plan, picture })
+            let (plan, options) = (driver.plan.items, Box::new(options.clone()));
+            Err(SimulationFailure { seed, options, reason, tail, plan, picture })
         }
-        None => Ok(Summary { picture, ..director.summary(world) }),
+        None => Ok(SimulationSummary { picture, ..driver.summary(world) }),
     }
 }

@@ -16,44 +16,44 @@ use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
+use crate::run::driver::RunDriver;
 use crate::run::mesh::{group, secret};
-use crate::run::operators::ask;
-use crate::run::stages::Director;
+use crate::run::operators::submit;
 
 /// Name of the variable, and the value with which a service dies.
-const NAME: &str = "KEY";
-const FATAL: &str = "fatal";
+const VARIABLE_NAME: &str = "KEY";
+const FATAL_VALUE: &str = "fatal";
 
 /// Host whose key may give orders, and may release nothing.
-const WITHOUT_RIGHT: Host = 1;
+const RESTRICTED_HOST: Host = 1;
 
 /// Returns whether a service cannot start with these settings.
 pub(crate) fn is_fatal(revision: &DecryptedRevision) -> bool {
-    revision.variables.values().any(|value| value.as_ref().is_none_or(|it| it.0 == FATAL))
+    revision.variables.values().any(|value| value.as_ref().is_none_or(|it| it.0 == FATAL_VALUE))
 }
 
 /// Returns whether the group has a fatal value, in force or pending.
 pub(crate) fn has_fatal_value(world: &World) -> bool {
-    let (cluster, name) = (world.judge.newest(), group());
-    let Some((vault, it)) = cluster.vault(&name).zip(cluster.groups().get(&name)) else {
+    let (cluster, name) = (world.checker.newest(), group());
+    let Some((vault, state)) = cluster.vault(&name).zip(cluster.groups().get(&name)) else {
         return false;
     };
     let values = vault.open(
-        it.settings.keys(),
-        &it.settings.revision(it.settings.newest),
+        state.settings.keys(),
+        &state.settings.revision(state.settings.newest),
         &[world.mesh.root()],
     );
-    values.values().any(|it| it.0 == FATAL)
+    values.values().any(|it| it.0 == FATAL_VALUE)
 }
 
 /// Orders a new value after `delay`.
-fn change(
+fn submit_secret(
     world: &mut World,
     (delay, host): (Duration, Host),
     value: String,
     activation: SettingsActivation,
 ) {
-    let variables = [(NAME.to_owned(), Some(Secret(value)))].into();
+    let variables = [(VARIABLE_NAME.to_owned(), Some(Secret(value)))].into();
     let edit = SettingsEdit {
         group: group(),
         vars: BTreeMap::new(),
@@ -63,8 +63,8 @@ fn change(
         person: "ann".to_owned(),
     };
     let key = SecretKey::from_seed(secret(&mut world.rng));
-    if let Ok(change) = world.judge.newest().seal(&edit, &key) {
-        world.after(
+    if let Ok(change) = world.checker.newest().seal(&edit, &key) {
+        world.schedule_in(
             delay,
             Event::Operate {
                 host,
@@ -79,37 +79,37 @@ fn good_value(world: &mut World) -> String {
     world.rng.next_u64().to_string()
 }
 
-impl Director {
+impl RunDriver {
     /// Hands out the keys, before any daemon starts.
     pub(super) fn hand_out_keys(&self, world: &mut World) {
         if let Some(host) =
-            self.options.story.as_ref().and_then(|story| story.origin.filter(|_| story.ci_key))
+            self.options.scenario.as_ref().and_then(|story| story.origin.filter(|_| story.ci_key))
         {
             world.hosts[host].config.operator = Some(world.mesh.ci_key());
         }
         if self.options.settings {
             world.hosts[0].config.recovery = Some(world.mesh.root().clone());
-            world.hosts[WITHOUT_RIGHT].config.operator =
+            world.hosts[RESTRICTED_HOST].config.operator =
                 Some(world.mesh.operator_without_releases());
         }
     }
 
     /// Sets the first value, before any server is admitted.
     pub(super) fn set_first_secret(&self, world: &mut World) {
-        for host in [WITHOUT_RIGHT, 0].into_iter().filter(|_| self.options.settings) {
+        for host in [RESTRICTED_HOST, 0].into_iter().filter(|_| self.options.settings) {
             let value = good_value(world);
-            change(world, (Duration::ZERO, host), value, SettingsActivation::Now);
+            submit_secret(world, (Duration::ZERO, host), value, SettingsActivation::Now);
             let lines = ConfigSnippets(
                 [("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into(),
             );
             let key = SecretKey::from_seed(secret(&mut world.rng));
-            if let Ok(order) = world.judge.newest().seal_snippets(
+            if let Ok(order) = world.checker.newest().seal_snippets(
                 &group(),
                 &lines,
                 (&key, world.hosts[host].config.node),
                 "ann".to_owned(),
             ) {
-                world.after(
+                world.schedule_in(
                     Duration::ZERO,
                     Event::Operate {
                         host,
@@ -124,14 +124,16 @@ impl Director {
     /// Changes the value some times in a round.
     pub(super) fn change_secrets(&mut self, world: &mut World) {
         for _ in 0..if self.options.settings { 3 } else { 0 } {
-            let (delay, host) = (world.within(Duration::from_secs(150)), self.anybody(world));
+            let (delay, host) =
+                (world.random_up_to(Duration::from_secs(150)), self.random_operator_host(world));
             let (value, activation) = match world.rng.below(4) {
                 0 => (good_value(world), SettingsActivation::Deferred),
-                1 => (FATAL.to_owned(), SettingsActivation::Now),
+                1 => (FATAL_VALUE.to_owned(), SettingsActivation::Now),
                 _ => (good_value(world), SettingsActivation::Now),
             };
-            self.plan.last = self.plan.last.max(world.now.after(delay + Duration::from_secs(5)));
-            change(world, (delay, host), value, activation);
+            self.plan.ends_at =
+                self.plan.ends_at.max(world.now.after(delay + Duration::from_secs(5)));
+            submit_secret(world, (delay, host), value, activation);
         }
     }
 
@@ -139,59 +141,60 @@ impl Director {
     pub(super) fn change_secret_after(&mut self, world: &mut World, delay: Duration) {
         if self.options.settings {
             let value = good_value(world);
-            self.plan.last = self.plan.last.max(world.now.after(delay + Duration::from_secs(5)));
-            change(world, (delay, 0), value, SettingsActivation::Now);
+            self.plan.ends_at =
+                self.plan.ends_at.max(world.now.after(delay + Duration::from_secs(5)));
+            submit_secret(world, (delay, 0), value, SettingsActivation::Now);
         }
     }
 
     /// Admits the servers of the group, and corrects a fatal value that no rollback has taken back.
-    pub(super) fn mend_settings(&self, world: &mut World) {
+    pub(super) fn repair_settings(&self, world: &mut World) {
         if !self.options.settings {
             return;
         }
-        let cluster = world.judge.newest();
-        let Some(present) = cluster.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
+        let cluster = world.checker.newest();
+        let Some(current) = cluster.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
         else {
             return;
         };
-        let strangers = cluster.members().iter().filter(|(node, it)| {
-            present.members.contains_key(node) && !it.is_admitted_to(&group())
+        let unadmitted = cluster.members().iter().filter(|(node, member)| {
+            current.members.contains_key(node) && !member.is_admitted_to(&group())
         });
-        let strangers = Vec::from_iter(strangers.map(|(node, it)| (*node, it.name.clone())));
-        let may_correct = present.active().is_none() || cluster.awaits_fix(present);
+        let unadmitted = Vec::from_iter(unadmitted.map(|(node, it)| (*node, it.name.clone())));
+        let may_correct = current.active().is_none() || cluster.awaits_fix(current);
         let is_stuck = cluster.permits().values().any(|it| it.failure().is_some())
-            && present.active().is_none();
-        let lines = present.settings.lines.as_ref().map(|lines| lines.key);
+            && current.active().is_none();
+        let lines = current.settings.lines.as_ref().map(|lines| lines.key);
         let nodes = world.hosts.iter().map(|machine| machine.config.node).enumerate();
         for (own, node) in Vec::from_iter(
-            nodes.filter(|(_, node)| cluster.inconsistency(present, *node).is_some()),
+            nodes.filter(|(_, node)| cluster.inconsistency(current, *node).is_some()),
         ) {
-            world.judge.prepared.insert(node);
+            world.checker.provisioned.insert(node);
             let (host, parity) = if own % 2 == 0 {
                 (own, Consistency::Equal)
             } else {
-                (self.anybody(world), Consistency::Waived)
+                (self.random_operator_host(world), Consistency::Waived)
             };
             let report =
                 ConsistencyReport { group: group(), node, lines, parity, person: "ann".to_owned() };
-            ask(world, host, Operation::ReportConsistency(report));
+            submit(world, host, Operation::ReportConsistency(report));
         }
-        for (id, node) in strangers {
-            world.judge.admitted.insert(id);
+        for (id, node) in unadmitted {
+            world.checker.admitted.insert(id);
             let (rights, host) = (
                 ServerRights { groups: Scope::Only([group()].into()), balancers: Scope::nothing() },
-                self.anybody(world),
+                self.random_operator_host(world),
             );
-            ask(world, host, Operation::ExtendRights { node, rights, person: "ann".to_owned() });
+            submit(world, host, Operation::ExtendRights { node, rights, person: "ann".to_owned() });
         }
         if may_correct && has_fatal_value(world) {
-            let (value, host) = (good_value(world), self.anybody(world));
+            let (value, host) = (good_value(world), self.random_operator_host(world));
             let activation = if is_stuck || world.rng.chance(3, 4) {
                 SettingsActivation::Now
             } else {
                 SettingsActivation::Deferred
             };
-            change(world, (Duration::ZERO, host), value, activation);
+            submit_secret(world, (Duration::ZERO, host), value, activation);
         }
     }
 }

@@ -10,18 +10,18 @@ use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
-use crate::host::service::Process;
+use crate::host::service::ProcessState;
 use crate::host::simulated_host::SimulatedHost;
 use crate::report::tally::count;
+use crate::run::driver::RunDriver;
 use crate::run::mesh::group;
-use crate::run::stages::Director;
-use crate::run::story::End;
+use crate::run::scenario::RolloutOutcome;
 
-impl Director {
+impl RunDriver {
     /// Returns why the mesh has not settled. After the last rollout, no permit may stay open, every node must have the
     /// whole log, and every server must count and serve the right release.
-    pub(crate) fn unsettled(&self, world: &World) -> Option<String> {
-        let cluster = world.judge.newest();
+    pub(crate) fn unsettled_reason(&self, world: &World) -> Option<String> {
+        let cluster = world.checker.newest();
         if let Some(permit) = cluster.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
@@ -29,18 +29,21 @@ impl Director {
             return Some("the balancer counts as off, although its node is back".to_owned());
         }
         if let Some(reason) =
-            super::site::unsettled(world).or_else(|| super::once::unsettled(world))
+            super::site::unsettled_reason(world).or_else(|| super::once::unsettled_reason(world))
         {
             return Some(reason);
         }
         let last = cluster.groups().get(&group()).and_then(|group| group.rollouts.last());
         let ended = last.map(|rollout| &rollout.phase);
-        let even = matches!(ended, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));
+        let has_finished =
+            matches!(ended, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));
         if let Some(request) = cluster.waiting_maintenance().values().next() {
             return Some(format!("a server waits for maintenance: {request:?}"));
         }
         let leader = world.leader().filter(|_| self.shape.job_timeout.is_some());
-        if let Some(backlog) = leader.and_then(|it| world.judge.job_backlog(world.wall_clock(it))) {
+        if let Some(backlog) =
+            leader.and_then(|host| world.checker.job_backlog(world.wall_clock(host)))
+        {
             return Some(backlog);
         }
         (0..).zip(&world.hosts).filter(|(_, machine)| !machine.lost).find_map(|(host, machine)| {
@@ -51,60 +54,65 @@ impl Director {
                     cluster.applied()
                 ));
             }
-            let same = even && (cluster.level() >= Level::FOURTH || !self.returned.contains(&host));
-            if self.shape.is_witness(host) { None } else { unserved(cluster, host, machine, same) }
+            let expects_stable = has_finished
+                && (cluster.level() >= Level::FOURTH || !self.returned.contains(&host));
+            if self.shape.is_witness(host) {
+                None
+            } else {
+                server_mismatch(cluster, host, machine, expects_stable)
+            }
         })
     }
 
     /// Checks that a scenario ended as its file says.
-    pub(crate) fn compare(&self, world: &mut World) {
-        let group = world.judge.newest().groups().get(&group());
+    pub(crate) fn check_scenario_outcome(&self, world: &mut World) {
+        let group = world.checker.newest().groups().get(&group());
         let last = group
-            .and_then(|it| it.rollouts.iter().rfind(|it| !it.catches_up))
-            .map(|it| End::of(&it.phase));
-        let Some(story) = &self.options.story else { return };
-        let reached = world.judge.users.reached.len();
-        if story.reaches.is_some_and(|most| reached > most) {
-            world.judge.fail(&format!("scenario: the release has reached {reached} servers"));
+            .and_then(|group| group.rollouts.iter().rfind(|it| !it.catches_up))
+            .map(|it| RolloutOutcome::from_phase(&it.phase));
+        let Some(scenario) = &self.options.scenario else { return };
+        let reached = world.checker.users.reached.len();
+        if scenario.reaches.is_some_and(|most| reached > most) {
+            world.checker.fail(&format!("scenario: the release has reached {reached} servers"));
         }
-        if let Some(end) = story.ends.filter(|end| last != Some(*end)) {
+        if let Some(end) = scenario.ends.filter(|end| last != Some(*end)) {
             let text = format!("scenario: must end {end:?}, and ends {last:?}");
-            world.judge.fail(&text);
+            world.checker.fail(&text);
         }
-        let (started, left_out) = world.judge.job_runs();
-        if story.every_run && !left_out.is_empty() {
+        let (started, left_out) = world.checker.job_runs();
+        if scenario.every_run && !left_out.is_empty() {
             let text =
                 format!("scenario: {started} runs of the job have happened, and not {left_out:?}");
-            world.judge.fail(&text);
+            world.checker.fail(&text);
         }
         // A scenario whose faults have no effect does not show what it says.
-        let sprung: u64 = world.tally.triggered_actions.values().sum();
-        if sprung < story.traps.len() as u64 {
-            world.judge.fail(&format!("scenario: only {sprung} of its traps have sprung"));
+        let fired: u64 = world.tally.triggered_actions.values().sum();
+        if fired < scenario.traps.len() as u64 {
+            world.checker.fail(&format!("scenario: only {fired} of its traps have sprung"));
         }
         if !world.tally.in_vain.is_empty() {
             let text = format!("scenario: nobody feels some faults: {:?}", world.tally.in_vain);
-            world.judge.fail(&text);
+            world.checker.fail(&text);
         }
     }
 }
 
 /// Counts the rollouts that the log still has, by how they ended.
-pub(crate) fn ends(cluster: &ClusterState) -> BTreeMap<&'static str, u64> {
+pub(crate) fn count_outcomes(cluster: &ClusterState) -> BTreeMap<&'static str, u64> {
     let mut ends = BTreeMap::new();
     for rollout in cluster.groups().values().flat_map(|group| &group.rollouts) {
-        count(&mut ends, End::of(&rollout.phase).name());
+        count(&mut ends, RolloutOutcome::from_phase(&rollout.phase).name());
     }
     ends
 }
 
-/// Returns why a server does not serve the right release: the one that the log has for it and, if `same`, the one of
+/// Returns why a server does not serve the right release: the one that the log has for it and, if `expects_stable`, the one of
 /// the group.
-fn unserved(
+fn server_mismatch(
     cluster: &ClusterState,
     host: Host,
     machine: &SimulatedHost,
-    same: bool,
+    expects_stable: bool,
 ) -> Option<String> {
     let group = cluster.groups().get(&group())?;
     let member =
@@ -113,25 +121,25 @@ fn unserved(
         let standing = group.members.get(&machine.config.node).map(|it| it.standing);
         return Some(format!("host {host} is a server and {standing:?} in its group"));
     };
-    if same && machine.service.weight != Weight::FULL {
+    if expects_stable && machine.service.weight != Weight::FULL {
         return Some(format!("host {host} still has the weight {}", machine.service.weight));
     }
     if let Some(release) = machine.spare.release() {
         return Some(format!("host {host} still has a second instance, of {release:?}"));
     }
-    if let Some(reason) =
-        crate::invariants::settings::lagging(cluster, host, machine).filter(|_| same)
+    if let Some(reason) = crate::invariants::settings::revision_mismatch(cluster, host, machine)
+        .filter(|_| expects_stable)
     {
         return Some(reason);
     }
     let running = match machine.service.process {
-        Process::Running { release, ready: true } => Some(release),
+        ProcessState::Running { release, ready: true } => Some(release),
         _ => None,
     };
     // A member that an aborted restart did not reach stays behind: the log has no release for it.
     let restarted = group.rollouts.last().is_some_and(|rollout| rollout.restart);
     let known = running == member.running || (restarted && member.running.is_none());
-    let right = known && (!same || running == group.stable);
+    let right = known && (!expects_stable || running == group.stable);
     (!machine.service.serves() || !right).then(|| {
         format!(
             "host {host} has {:?}, drained {}, and the log says {:?} of it and {:?} of the group",

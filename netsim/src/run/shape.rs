@@ -11,8 +11,8 @@ use baton_rollout::cluster::policy::{Cap, PolicyChange, RolloutStrategy};
 use baton_rollout::slot::SideBySide;
 
 use crate::engine::event::Host;
-use crate::host::balancer::Traits;
-use crate::host::users::Load;
+use crate::host::balancer::BalancerParams;
+use crate::host::users::UserLoad;
 use crate::invariants::freeze;
 use crate::network::link::{Latency, ZONES};
 use crate::run::mesh::{gate, name};
@@ -21,10 +21,10 @@ use crate::run::mesh::{gate, name};
 const DRIFT_PPM_MAX: u64 = 200;
 
 /// Time for which some balancers ignore weights: usually until the second rollout has begun.
-const UNWEIGHTED_FOR: Duration = Duration::from_secs(150);
+const UNWEIGHTED_DURATION: Duration = Duration::from_secs(150);
 
 /// Silence after which a server of a mesh with churn is absent, in milliseconds.
-const ABSENT_AFTER_MS: u64 = 30_000;
+const ABSENCE_TIMEOUT_MS: u64 = 30_000;
 
 /// People around a mesh whose servers come and go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Churn {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct MeshShape {
     pub(crate) hosts: usize,
     /// Whether the last host is a voter without services.
     pub(crate) witness: bool,
@@ -51,15 +51,15 @@ pub(crate) struct Shape {
     /// Pace at which neighbors announce new chunks.
     pub(crate) pace: AnnounceTiming,
     /// Whether every service takes the same time for the same step.
-    pub(crate) even: bool,
+    pub(crate) has_uniform_timing: bool,
     /// Divisor of the time of a service's steps, beyond the minimum of each.
-    pub(crate) brisk: u32,
+    pub(crate) speedup: u32,
     /// Whether faults also happen while the mesh is founded and joined.
     pub(crate) early_faults: bool,
     /// Whether the first release is replaced halfway through its rollout.
     pub(crate) restarted_first: bool,
     /// Balancer beside one of the hosts, whose daemon reads it.
-    pub(crate) balancer: Option<Traits>,
+    pub(crate) balancer: Option<BalancerParams>,
     /// Whether hooks take the services out of use and put them back.
     pub(crate) hooks: bool,
     /// Hosts on which a client keeps a connection for as long as the process lives, as with a WebSocket.
@@ -80,20 +80,20 @@ pub(crate) struct Shape {
     pub(crate) churn: Option<Churn>,
 }
 
-impl Shape {
+impl MeshShape {
     /// Returns a mesh with a cap of 10 %, and nothing special.
     pub(crate) fn calm(hosts: usize) -> Self {
         Self {
             hosts,
             witness: false,
-            policy: capped(Cap { percent: Some(10), ..Cap::default() }),
+            policy: policy_with_cap(Cap { percent: Some(10), ..Cap::default() }),
             log_tail: LOG_TAIL_ENTRIES,
             pace: AnnounceTiming::default(),
-            brisk: 1,
+            speedup: 1,
             drift_ppm: vec![0; hosts],
             wall_ahead: vec![0; hosts],
             latency: latency(500, |_| 2000),
-            even: true,
+            has_uniform_timing: true,
             early_faults: false,
             restarted_first: false,
             balancer: None,
@@ -109,14 +109,14 @@ impl Shape {
         }
     }
 
-    pub(crate) fn drawn(hosts: usize, rng: &mut Rng) -> Self {
+    pub(crate) fn random(hosts: usize, rng: &mut Rng) -> Self {
         let cap = match rng.below(5) {
             0 => Cap { count: Some(1), ..Cap::default() },
             1 => Cap { percent: Some(25), ..Cap::default() },
             2 => Cap { count: Some(3), percent: Some(20), ..Cap::default() },
             _ => Cap { percent: Some(10), ..Cap::default() },
         };
-        let mut policy = capped(cap);
+        let mut policy = policy_with_cap(cap);
         if rng.chance(1, 3) {
             policy.stages = Some(vec![5, 25, 100]);
             policy.soak = Some(Duration::from_secs(rng.below(6)));
@@ -133,11 +133,11 @@ impl Shape {
             policy,
             log_tail: if rng.chance(1, 2) { 24 + rng.below(64) as usize } else { LOG_TAIL_ENTRIES },
             pace: AnnounceTiming::default(),
-            brisk: 1,
+            speedup: 1,
             drift_ppm: (0..hosts).map(|_| drift(rng)).collect(),
             wall_ahead: (0..hosts).map(|_| ahead(rng)).collect(),
             latency: latency(100 + rng.below(900), |_| 1000 + rng.below(39_000)),
-            even: false,
+            has_uniform_timing: false,
             early_faults: rng.chance(2, 3),
             restarted_first: rng.chance(1, 6),
             balancer: None,
@@ -161,10 +161,10 @@ impl Shape {
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3) && !balancer.is_steered;
-        balancer.load = (!seed.is_multiple_of(3)).then(|| Load {
+        balancer.load = (!seed.is_multiple_of(3)).then(|| UserLoad {
             errors: seed % 40,
             routes: if balancer.is_steered { 12 } else { 0 },
-            ..Load::default()
+            ..UserLoad::default()
         });
         if rng.chance(1, 2) {
             self.policy.strategy = Some(RolloutStrategy::Canary);
@@ -172,7 +172,7 @@ impl Shape {
             self.policy.soak = Some(Duration::from_millis(1 + 2000 * rng.below(3)));
             self.policy.gates = rng.chance(1, 2).then(|| vec![gate()]);
             if rng.chance(1, 4) {
-                balancer.unweighted_until = Instant::ZERO.after(UNWEIGHTED_FOR);
+                balancer.unweighted_until = Instant::ZERO.after(UNWEIGHTED_DURATION);
             }
         }
     }
@@ -220,14 +220,15 @@ impl Shape {
     /// for one.
     pub(crate) fn add_churn(&mut self, seed: u64) {
         self.witness = true;
-        self.balancer = Some(Traits::haproxy(self.hosts - 1, Some(Load::default()), seed));
+        self.balancer =
+            Some(BalancerParams::haproxy(self.hosts - 1, Some(UserLoad::default()), seed));
         self.churn = Some(if seed % 2 == 1 { Churn::Unattended } else { Churn::Attended });
         if self.is_unattended() {
-            (self.policy, self.restarted_first) = (capped(Cap::default()), false);
+            (self.policy, self.restarted_first) = (policy_with_cap(Cap::default()), false);
             self.policy.max_unavailable =
                 (seed % 4 == 1).then(|| Cap { count: Some(2), ..Cap::default() });
         }
-        self.policy.absent_after_ms = Some(ABSENT_AFTER_MS);
+        self.policy.absent_after_ms = Some(ABSENCE_TIMEOUT_MS);
     }
 
     pub(crate) fn is_unattended(&self) -> bool {
@@ -258,7 +259,7 @@ fn latency(within: u64, mut between: impl FnMut(usize) -> u64) -> Latency {
     latency
 }
 
-pub(crate) fn capped(cap: Cap) -> PolicyChange {
+pub(crate) fn policy_with_cap(cap: Cap) -> PolicyChange {
     PolicyChange {
         max_unavailable: Some(cap),
         allow_half: Some(cap.allow_half),

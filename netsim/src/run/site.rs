@@ -12,42 +12,45 @@ use baton_spec::task::{TaskSummary, TaskTime};
 
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
+use crate::run::driver::{RunDriver, RunStage};
 use crate::run::mesh::{name, site};
-use crate::run::operators::ask;
-use crate::run::stages::{Director, Stage};
+use crate::run::operators::submit;
 
 /// Interval at which the owners look after their site.
-const LOOK_EVERY: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_secs(6);
 /// Longest time for which a maintenance page fails all probes.
-const PAGE_MAX: Duration = Duration::from_secs(40);
+const MAINTENANCE_PAGE_DURATION_MAX: Duration = Duration::from_secs(40);
 
 /// Owners of the site.
 #[derive(Debug, Default)]
 pub(crate) struct SiteOwners {
     /// Whether the site fails all probes until the rollouts of the service are over. These must end nevertheless.
     pub(crate) are_negligent: bool,
-    next_look: Instant,
+    next_poll: Instant,
     sequence: u64,
     /// Release that they have made, and that has had no rollout yet.
     pending: Option<ReleaseId>,
 }
 
-impl Director {
+impl RunDriver {
     /// Lets the owners take their next step.
-    pub(crate) fn tend_site(&mut self, world: &mut World) {
-        if !self.shape.has_site || self.stage == Stage::Joining || world.now < self.owners.next_look
+    pub(crate) fn advance_site(&mut self, world: &mut World) {
+        if !self.shape.has_site
+            || self.stage == RunStage::Joining
+            || world.now < self.owners.next_poll
         {
             return;
         }
-        self.owners.next_look = world.now.after(LOOK_EVERY);
-        if self.owners.are_negligent && self.stage == Stage::Later {
-            world.site_up_from = world.now.after(2 * LOOK_EVERY);
-        } else if self.stage == Stage::Later && world.rng.chance(1, 30) {
-            world.tally.happened("maintenance page");
-            world.site_up_from = world.now.after(world.within(PAGE_MAX));
+        self.owners.next_poll = world.now.after(POLL_INTERVAL);
+        if self.owners.are_negligent && self.stage == RunStage::Later {
+            world.site_down_until = world.now.after(2 * POLL_INTERVAL);
+        } else if self.stage == RunStage::Later && world.rng.chance(1, 30) {
+            world.tally.record("maintenance page");
+            world.site_down_until =
+                world.now.after(world.random_up_to(MAINTENANCE_PAGE_DURATION_MAX));
         }
-        let host = self.anybody(world);
-        let Some(known) = world.judge.newest().groups().get(&site()) else { return };
+        let host = self.random_operator_host(world);
+        let Some(known) = world.checker.newest().groups().get(&site()) else { return };
         self.owners
             .pending
             .take_if(|release| known.rollouts.iter().any(|it| it.release == *release));
@@ -69,12 +72,14 @@ impl Director {
                     _ => return,
                 }
             }
-            (None, _) if known.policy.min_healthy > LOOK_EVERY => {
-                let change =
-                    PolicyChange { min_healthy: Some(LOOK_EVERY / 3), ..PolicyChange::default() };
+            (None, _) if known.policy.min_healthy > POLL_INTERVAL => {
+                let change = PolicyChange {
+                    min_healthy: Some(POLL_INTERVAL / 3),
+                    ..PolicyChange::default()
+                };
                 Operation::SetGroup { group, change, person }
             }
-            (None, Some(release)) if world.judge.newest().releases().contains_key(&release) => {
+            (None, Some(release)) if world.checker.newest().releases().contains_key(&release) => {
                 Operation::Deploy {
                     group,
                     release,
@@ -85,39 +90,41 @@ impl Director {
                     allow_downtime: false,
                 }
             }
-            (None, _) if self.stage == Stage::Settling => return,
+            (None, _) if self.stage == RunStage::Settling => return,
             (None, _) => {
                 let is_bad = known.stable.is_some() && world.rng.chance(1, 4);
-                self.make_site(world, host, is_bad)
+                self.seed_site_release(world, host, is_bad)
             }
         };
-        ask(world, host, operation);
+        submit(world, host, operation);
     }
 
     /// Seeds the next release of the site, and returns the request that registers it. One in three has a task for each server.
-    fn make_site(&mut self, world: &mut World, host: usize, is_bad: bool) -> Operation {
+    fn seed_site_release(&mut self, world: &mut World, host: usize, is_bad: bool) -> Operation {
         self.owners.sequence += 1;
         let task = TaskSummary { name: name("migrate"), when: TaskTime::Before, each_server: true };
         let tasks = world.rng.chance(1, 3).then_some(task).into_iter().collect();
         let behavior = if is_bad { ReleaseBehavior::NeverReady } else { ReleaseBehavior::Good };
-        let made = world.mesh.site_release(self.owners.sequence, behavior, tasks);
-        let header = made.signed.clone();
+        let built = world.mesh.site_release(self.owners.sequence, behavior, tasks);
+        let header = built.signed.clone();
         self.owners.pending = Some(header.id());
-        world.seed(host, made);
+        world.seed(host, built);
         Operation::Register { header }
     }
 }
 
 /// Returns why the site has not settled: every server must count, and show the release of the group.
-pub(super) fn unsettled(world: &World) -> Option<String> {
-    let group = world.judge.newest().groups().get(&site())?;
+pub(super) fn unsettled_reason(world: &World) -> Option<String> {
+    let group = world.checker.newest().groups().get(&site())?;
     if let Some(rollout) = group.active() {
         return Some(format!("the site has the rollout {rollout:?}"));
     }
-    let mut servers =
-        (0..).zip(&world.hosts).filter(|(host, it)| !it.lost && !world.shape.is_witness(*host));
-    let (host, machine) = servers.find(|(_, it)| {
-        it.site != group.stable || (it.site.is_some() && !group.counts(it.config.node))
+    let mut servers = (0..)
+        .zip(&world.hosts)
+        .filter(|(host, machine)| !machine.lost && !world.shape.is_witness(*host));
+    let (host, machine) = servers.find(|(_, machine)| {
+        machine.site != group.stable
+            || (machine.site.is_some() && !group.counts(machine.config.node))
     })?;
     Some(format!("host {host} shows {:?} of the site, which has {:?}", machine.site, group.stable))
 }

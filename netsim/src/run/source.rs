@@ -10,11 +10,11 @@ use serde::Deserialize;
 use crate::engine::world::World;
 use crate::faults::fault::seconds;
 use crate::host::store::ReleaseBehavior;
-use crate::run::stages::Director;
-use crate::run::story::Story;
+use crate::run::driver::RunDriver;
+use crate::run::scenario::Scenario;
 
 /// Time limit for followers to begin a rollout in a mesh that is at rest: a request that waits in vain, a check, and a build.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(60);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Push of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -47,17 +47,17 @@ impl Push {
 
 /// Source of a run. Only scenarios have pushes.
 #[derive(Debug, Default)]
-pub(crate) struct Source {
+pub(crate) struct SimulatedBranch {
     began: Instant,
     /// Pushes with their commits, oldest first.
     pushes: Vec<(String, Push)>,
     /// Time after each push from which the group that goes first runs it; zero if no group goes first.
-    after: Duration,
+    predecessor_delay: Duration,
     /// Last time at which followers had a reason to wait.
-    hindered_at: Instant,
+    blocked_at: Instant,
 }
 
-impl Source {
+impl SimulatedBranch {
     /// Returns the commit that was the latest one `ago`.
     fn head(&self, now: Instant, ago: Duration) -> Option<&String> {
         let is_pushed = |push: &Push| self.began.after(push.at + ago) <= now;
@@ -69,16 +69,16 @@ impl Source {
     }
 
     /// Records that a fault or a rollout may keep the followers from deploying.
-    pub(crate) fn note_hindrance(&mut self, now: Instant) {
-        self.hindered_at = now;
+    pub(crate) fn record_blocked(&mut self, now: Instant) {
+        self.blocked_at = now;
     }
 
-    pub(crate) fn has_first_group(&self) -> bool {
-        !self.after.is_zero()
+    pub(crate) fn has_predecessor(&self) -> bool {
+        !self.predecessor_delay.is_zero()
     }
 
     /// Returns the last rollout of the group that goes first.
-    pub(crate) fn past_of_first(&self, now: Instant) -> Vec<RolloutSummary> {
+    pub(crate) fn predecessor_rollouts(&self, now: Instant) -> Vec<RolloutSummary> {
         let done = |commit: &String| RolloutSummary {
             id: RolloutId::default(),
             version: commit.clone(),
@@ -86,7 +86,7 @@ impl Source {
             phase: PastPhase::Done,
             reason: None,
         };
-        self.head(now, self.after).map(done).into_iter().collect()
+        self.head(now, self.predecessor_delay).map(done).into_iter().collect()
     }
 
     /// Returns the push that has brought `commit`.
@@ -101,24 +101,25 @@ impl Source {
     }
 }
 
-impl Director {
+impl RunDriver {
     /// Plans the pushes of a scenario, and starts its followers.
-    pub(crate) fn open_source(&mut self, world: &mut World, story: &Story) {
-        let (began, after) = (world.now, story.after);
-        let mut pushes = story.pushes.clone();
+    pub(crate) fn start_source(&mut self, world: &mut World, scenario: &Scenario) {
+        let (began, after) = (world.now, scenario.after);
+        let mut pushes = scenario.pushes.clone();
         pushes.sort_by_key(|push| push.at);
         let named = |(number, push): (usize, Push)| {
             (format!("push{}", push.back_to.unwrap_or(number)), push)
         };
         let pushes: Vec<_> = (1..).zip(pushes).map(named).collect();
         for (commit, push) in &pushes {
-            world.judge.pushes.expect(commit.clone(), began.after(push.at + after));
+            world.checker.pushes.expect(commit.clone(), began.after(push.at + after));
             // A follower's pause doubles, so the last one is about as long as all refusals before it.
             let made_within = push.refused_for * 2 + push.builds_for + push.packs_for;
-            self.plan.last = self.plan.last.max(began.after(push.at + after + made_within));
+            self.plan.ends_at = self.plan.ends_at.max(began.after(push.at + after + made_within));
         }
-        world.source = Source { began, pushes, after, hindered_at: began };
-        for host in &story.followers {
+        world.source =
+            SimulatedBranch { began, pushes, predecessor_delay: after, blocked_at: began };
+        for host in &scenario.followers {
             world.start_follower(*host, Duration::ZERO);
         }
     }
@@ -128,11 +129,11 @@ impl World {
     /// Returns whether the latest push still lacks its rollout. Liveness: without faults and other rollouts, that does not last.
     pub(crate) fn awaits_push(&mut self) -> bool {
         let Some((commit, _)) = self.source.pushes.last() else { return false };
-        if self.judge.pushes.has_latest_had_rollout() {
+        if self.checker.pushes.has_latest_had_rollout() {
             return false;
         }
-        if self.now.since(self.source.hindered_at) > FOLLOW_WITHIN {
-            self.judge.fail(&format!("rule Follow: the latest push, {commit}, gets no rollout"));
+        if self.now.since(self.source.blocked_at) > FOLLOW_TIMEOUT {
+            self.checker.fail(&format!("rule Follow: the latest push, {commit}, gets no rollout"));
         }
         true
     }

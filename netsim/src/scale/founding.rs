@@ -19,14 +19,14 @@ use baton_rollout::cluster::command::{
 use baton_rollout::cluster::group::Ports;
 use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
 
-use crate::host::store::Made;
+use crate::host::store::SimulatedRelease;
 use crate::run::mesh::{EPOCH, group, mesh_name};
-use crate::run::shape::Shape;
+use crate::run::shape::MeshShape;
 
 const FOUNDER: VoterId = VoterId(1);
 
 /// Sole voter, which writes the initial log.
-struct Scribe {
+struct LogWriter {
     voter: Voter,
     disk: BTreeMap<DiskKey, DiskValue>,
     cluster: ClusterState,
@@ -35,7 +35,7 @@ struct Scribe {
 }
 
 /// Initial state of all nodes, and the additional disk content of the founder.
-pub(crate) struct Founded {
+pub(crate) struct InitialState {
     pub(crate) state: Arc<ReplicatedState>,
     pub(crate) founder: BTreeMap<DiskKey, DiskValue>,
     pub(crate) journal: DiskValue,
@@ -46,28 +46,28 @@ pub(crate) struct Founded {
 ///
 /// # Errors
 /// The log refuses a command, which is a defect.
-pub(crate) fn found(
-    shape: &Shape,
+pub(crate) fn found_mesh(
+    shape: &MeshShape,
     configs: &[NodeConfig],
-    first: &Made,
-) -> Result<Founded, String> {
-    let mut scribe = Scribe::begin(&configs[0])?;
+    first: &SimulatedRelease,
+) -> Result<InitialState, String> {
+    let mut writer = LogWriter::new(&configs[0])?;
     for config in &configs[1..] {
-        scribe.say(&configs[0], ClusterCommand::Admit(candidate(config)))?;
+        writer.commit(&configs[0], ClusterCommand::Admit(candidate(config)))?;
     }
     let (founder, person) = (&configs[0], String::new());
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
         let ports = Ports::default();
-        scribe.say(config, ClusterCommand::JoinGroup { group, ports, incarnation })?;
+        writer.commit(config, ClusterCommand::JoinGroup { group, ports, incarnation })?;
     }
     let change = shape.policy.clone();
-    scribe.say(
+    writer.commit(
         founder,
         ClusterCommand::SetGroup { group: group(), change, person: person.clone() },
     )?;
-    scribe.say(founder, ClusterCommand::Register { header: first.signed.clone() })?;
-    let (release, expected) = (first.signed.id(), scribe.generation());
+    writer.commit(founder, ClusterCommand::Register { header: first.signed.clone() })?;
+    let (release, expected) = (first.signed.id(), writer.generation());
     let new = NewRollout {
         group: group(),
         release,
@@ -77,30 +77,30 @@ pub(crate) fn found(
         skips_guard: false,
         allow_downtime: false,
     };
-    let rollout = RolloutId(scribe.say(founder, ClusterCommand::CreateRollout(new))?);
+    let rollout = RolloutId(writer.commit(founder, ClusterCommand::CreateRollout(new))?);
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
-        scribe.say(
+        writer.commit(
             config,
             ClusterCommand::Enroll { group, release, rollout: Some(rollout), incarnation },
         )?;
     }
     let decision = Decision {
         rollout,
-        expected: scribe.generation(),
+        expected: writer.generation(),
         verdict: Some(RolloutVerdict::Done),
-        judged_at: scribe.cluster.applied(),
+        judged_at: writer.cluster.applied(),
         unavailable: BTreeMap::new(),
         found_on_target: BTreeSet::new(),
         grants: BTreeMap::new(),
         task: None,
         findings: Default::default(),
     };
-    scribe.say(founder, ClusterCommand::Decide(decision))?;
+    writer.commit(founder, ClusterCommand::Decide(decision))?;
     let journal = Journal { installed: Some(release), ..Journal::default() };
-    Ok(Founded {
-        state: Arc::new(scribe.cluster.into()),
-        founder: scribe.disk,
+    Ok(InitialState {
+        state: Arc::new(writer.cluster.into()),
+        founder: writer.disk,
         journal: codec::encode(&journal).into(),
     })
 }
@@ -120,8 +120,8 @@ fn signed(by: &NodeConfig, after: LogIndex, command: ClusterCommand) -> Vec<u8> 
     codec::encode(&LogCommand { signed, at: UnixTime(EPOCH), refusal: None })
 }
 
-impl Scribe {
-    fn begin(founder: &NodeConfig) -> Result<Self, String> {
+impl LogWriter {
+    fn new(founder: &NodeConfig) -> Result<Self, String> {
         let command = ClusterCommand::Found {
             mesh: founder.mesh,
             name: mesh_name(),
@@ -133,12 +133,12 @@ impl Scribe {
         let voter = Voter::bootstrap(settings, FOUNDER, founder.node, Instant::ZERO, command);
         let voter = voter.map_err(|error| error.to_string())?;
         let (disk, cluster) = (BTreeMap::new(), ClusterState::default());
-        let mut scribe = Self { voter, disk, cluster, now: Instant::ZERO, failed: None };
-        scribe.settle();
-        while scribe.cluster.mesh().is_none() && scribe.failed.is_none() {
-            scribe.wait();
+        let mut writer = Self { voter, disk, cluster, now: Instant::ZERO, failed: None };
+        writer.drain_outputs();
+        while writer.cluster.mesh().is_none() && writer.failed.is_none() {
+            writer.wait();
         }
-        Ok(scribe)
+        Ok(writer)
     }
 
     /// Advances the clock to the next timeout of the voter.
@@ -146,10 +146,10 @@ impl Scribe {
         let wake = self.voter.poll_timeout();
         self.now = wake.unwrap_or(self.now).max(self.now);
         self.voter.handle(self.now, consensus::Input::Timeout);
-        self.settle();
+        self.drain_outputs();
     }
 
-    fn settle(&mut self) {
+    fn drain_outputs(&mut self) {
         while let Some(output) = self.voter.poll_output() {
             match output {
                 consensus::Output::Persist(batch) => self.persist(batch),
@@ -183,11 +183,11 @@ impl Scribe {
     }
 
     /// Commits a command, and returns its log index.
-    fn say(&mut self, by: &NodeConfig, command: ClusterCommand) -> Result<LogIndex, String> {
+    fn commit(&mut self, by: &NodeConfig, command: ClusterCommand) -> Result<LogIndex, String> {
         let before = self.cluster.applied();
         let command = signed(by, before, command);
         self.voter.handle(self.now, consensus::Input::Propose { handle: 0, command });
-        self.settle();
+        self.drain_outputs();
         while self.cluster.applied() == before && self.failed.is_none() {
             self.wait();
         }

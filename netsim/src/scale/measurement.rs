@@ -19,11 +19,11 @@ use serde::Serialize;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
-use crate::network::meter::{Meter, Talk};
+use crate::network::meter::{HostTraffic, TrafficMeter};
 use crate::run::mesh::group;
-use crate::run::operators::{ask, deploy_of};
-use crate::run::shape::{Shape, capped};
-use crate::scale::founding::{Founded, found};
+use crate::run::operators::{deploy_forward, submit};
+use crate::run::shape::{MeshShape, policy_with_cap};
+use crate::scale::founding::{InitialState, found_mesh};
 
 /// Release of 1 GiB, in chunks of 4 MiB.
 const CHUNKS: usize = 256;
@@ -36,35 +36,35 @@ const LINK_BYTES_PER_MS: u64 = 125_000;
 const TICK: Duration = Duration::from_millis(5);
 
 /// Pace at which neighbors announce new chunks: slow enough for several in a message.
-const GATHERED: AnnounceTiming = AnnounceTiming {
+const BATCHED_ANNOUNCEMENTS: AnnounceTiming = AnnounceTiming {
     batch_delay: Duration::from_millis(400),
     urgent_gap: Duration::from_millis(100),
     tick: Duration::from_millis(100),
 };
 
 /// Interval at which the progress of the run is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which the progress of the distribution is told.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Percentage of nodes that may be out at once; at least one node.
 const CAP_PERCENT: usize = 1;
 
-/// Time for which a service must be ready. Services also stop and start faster than in a seed, by the factor `BRISK`: a
+/// Time for which a service must be ready. Services also stop and start faster than in a seed, by the factor `SPEEDUP`: a
 /// restart takes some 1.5 s.
 const MIN_HEALTHY: Duration = Duration::from_millis(500);
-const BRISK: u32 = 8;
+const SPEEDUP: u32 = 8;
 
 /// Time limit for each part of the run.
-const WITHIN: Duration = Duration::from_secs(4 * 3_600);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 
 /// Host on which the release is seeded. It is not the founder, which leads.
-const SEED: Host = 1;
+const SEED_HOST: Host = 1;
 
 /// Parameters of a large mesh.
 #[derive(Clone, Copy, Debug)]
-pub struct Large {
+pub struct ScaleOptions {
     /// Number of nodes.
     pub nodes: usize,
     /// Seed of the run.
@@ -75,12 +75,12 @@ pub struct Large {
     /// Threads that drive the daemons. They change only how long the run takes.
     pub threads: usize,
     /// Virtual time after which the measurement of the rollout ends, if the rollout has not.
-    pub rollout_for: Option<Duration>,
+    pub rollout_limit: Option<Duration>,
 }
 
 /// Results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Measures {
+pub struct ScaleResults {
     /// Number of nodes.
     pub nodes: usize,
     /// Time from seeding until all nodes have the whole release, in seconds of virtual time.
@@ -109,76 +109,77 @@ pub struct Measures {
     pub virtual_s: f64,
 }
 
-struct Run<'a> {
+struct ScaleRun<'a> {
     world: World,
     release: ReleaseId,
     leader: Host,
     full: bool,
-    tell: &'a dyn Fn(&str),
+    report: &'a dyn Fn(&str),
     /// Number of chunks of the release.
     chunks: usize,
-    rollout_for: Option<Duration>,
+    rollout_limit: Option<Duration>,
     /// Time at which the measurement of the rollout ends.
     ends_at: Option<Instant>,
-    watcher: Option<Watcher<'a>>,
+    watcher: Option<LeaderObserver<'a>>,
 }
 
 /// Function that sees the leader ten times in each virtual second, until it returns `false`.
-pub type Watcher<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
+pub type LeaderObserver<'a> = &'a (dyn Fn(&Node, Instant) -> bool + Sync);
 
 /// Shows the leader of a large mesh to `watcher`, while a release spreads and is rolled out. To save time, the release and the
 /// links have a sixteenth of their size in [`scale`].
 ///
 /// # Errors
 /// Those of [`scale`], or `watcher` has ended the run.
-pub fn watch(nodes: usize, watcher: Watcher<'_>) -> Result<Measures, String> {
+pub fn watch(nodes: usize, watcher: LeaderObserver<'_>) -> Result<ScaleResults, String> {
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
     pool.map_err(|error| error.to_string())?.install(|| {
-        let mut run = Run::begin(
-            Large { nodes, seed: 1, full: false, threads: 1, rollout_for: None },
+        let mut run = ScaleRun::new(
+            ScaleOptions { nodes, seed: 1, full: false, threads: 1, rollout_limit: None },
             &|_| {},
         )?;
-        (run.chunks, run.world.bulk.link, run.watcher) =
+        (run.chunks, run.world.bulk.default_capacity, run.watcher) =
             (CHUNKS / 16, LINK_BYTES_PER_MS / 16, Some(watcher));
         run.complete()
     })
 }
 
-/// Runs a large mesh, and reports the progress to `tell`, in virtual time.
+/// Runs a large mesh, and reports the progress to `report`, in virtual time.
 ///
 /// # Errors
 /// A property did not hold, or a part of the run did not end.
-pub fn scale(mesh: Large, tell: &(dyn Fn(&str) + Sync)) -> Result<Measures, String> {
+pub fn scale(mesh: ScaleOptions, report: &(dyn Fn(&str) + Sync)) -> Result<ScaleResults, String> {
     let pool = rayon::ThreadPoolBuilder::new().num_threads(mesh.threads).build();
     // Start on a thread of the pool, so that this thread need not be woken at each moment.
-    pool.map_err(|error| error.to_string())?.install(|| Run::begin(mesh, tell)?.complete())
+    pool.map_err(|error| error.to_string())?.install(|| ScaleRun::new(mesh, report)?.complete())
 }
 
-impl<'a> Run<'a> {
-    fn begin(mesh: Large, tell: &'a dyn Fn(&str)) -> Result<Self, String> {
-        let Large { nodes, seed, full, rollout_for, .. } = mesh;
+impl<'a> ScaleRun<'a> {
+    fn new(mesh: ScaleOptions, report: &'a dyn Fn(&str)) -> Result<Self, String> {
+        let ScaleOptions { nodes, seed, full, rollout_limit: rollout_for, .. } = mesh;
         let count = (nodes * CAP_PERCENT / 100).max(1);
         let count = u32::try_from(count).ok();
-        let mut policy = capped(Cap { count, ..Cap::default() });
+        let mut policy = policy_with_cap(Cap { count, ..Cap::default() });
         policy.min_healthy = Some(MIN_HEALTHY);
-        let pace = if full { AnnounceTiming::default() } else { GATHERED };
-        let shape = Shape { policy, log_tail: 1_024, pace, brisk: BRISK, ..Shape::calm(nodes) };
+        let pace = if full { AnnounceTiming::default() } else { BATCHED_ANNOUNCEMENTS };
+        let shape =
+            MeshShape { policy, log_tail: 1_024, pace, speedup: SPEEDUP, ..MeshShape::calm(nodes) };
         let mut world = World::new(Rng::new(seed), &shape, false);
-        world.judge.sampled = true;
-        world.trace.deaf = true;
-        world.bulk.link = LINK_BYTES_PER_MS;
-        world.bulk.every = (!full).then_some(TICK);
-        world.meter = Meter::of(nodes);
+        world.checker.sampled = true;
+        world.trace.skips_hashing = true;
+        world.bulk.default_capacity = LINK_BYTES_PER_MS;
+        world.bulk.interval = (!full).then_some(TICK);
+        world.meter = TrafficMeter::new(nodes);
         let first = world.mesh.plain_release(1, 4, 65_536);
         let configs: Vec<_> = world.hosts.iter().map(|machine| machine.config.clone()).collect();
-        let Founded { state, founder, journal } = found(&shape, &configs, &first)?;
+        let InitialState { state, founder, journal } = found_mesh(&shape, &configs, &first)?;
         let release = first.signed.id();
         for host in 0..nodes {
             world.hosts[host].store.seed(&first);
-            world.hosts[host].disk.begin(group(), journal.clone());
-            world.after(Duration::from_millis(host as u64 % 1_000), Event::Restart { host });
+            world.hosts[host].disk.preload_journal(group(), journal.clone());
+            world.schedule_in(Duration::from_millis(host as u64 % 1_000), Event::Restart { host });
         }
-        world.hosts[0].disk.extend(founder);
+        world.hosts[0].disk.preload(founder);
         world.catalog.insert(release, first);
         world.state = Some(state);
         Ok(Self {
@@ -186,89 +187,89 @@ impl<'a> Run<'a> {
             release,
             leader: 0,
             full,
-            tell,
+            report,
             chunks: CHUNKS,
-            rollout_for,
+            rollout_limit: rollout_for,
             ends_at: None,
             watcher: None,
         })
     }
 
-    fn complete(mut self) -> Result<Measures, String> {
-        self.until("all are ready, by the leader's evidence", Self::is_ready)?;
+    fn complete(mut self) -> Result<ScaleResults, String> {
+        self.run_until("all are ready, by the leader's evidence", Self::is_ready)?;
         self.world.state = None; // it holds all that follow
-        let spread = self.spread()?;
+        let spread = self.distribute()?;
         self.roll_out(spread)
     }
 
-    /// Runs the simulation until `is_so` holds. Returns how long that took.
-    fn until(&mut self, what: &str, is_so: fn(&Self) -> bool) -> Result<Duration, String> {
+    /// Runs the simulation until `condition` holds. Returns how long that took.
+    fn run_until(&mut self, what: &str, condition: fn(&Self) -> bool) -> Result<Duration, String> {
         let begun = self.world.now;
-        let (mut look_at, mut tell_at) = (begun, begun.after(TELL_EVERY));
-        let moment = if self.full { Duration::ZERO } else { self.world.net.least_delay() };
+        let (mut poll_at, mut report_at) = (begun, begun.after(PROGRESS_INTERVAL));
+        let moment = if self.full { Duration::ZERO } else { self.world.net.min_delay() };
         loop {
-            if !self.world.happen_together(moment) {
+            if !self.world.handle_window(moment) {
                 return Err("nothing happens".to_owned());
             }
-            if self.world.now < look_at {
+            if self.world.now < poll_at {
                 continue;
             }
-            look_at = self.world.now.after(LOOK_EVERY);
+            poll_at = self.world.now.after(POLL_INTERVAL);
             self.leader = self.world.leader().unwrap_or(self.leader);
-            let World { judge, hosts, .. } = &mut self.world;
+            let World { checker: judge, hosts, .. } = &mut self.world;
             judge.sample(hosts, hosts[self.leader].daemon.as_ref());
-            if let Some(reason) = self.world.judge.broken() {
+            if let Some(reason) = self.world.checker.violation() {
                 return Err(reason.to_owned());
             }
-            let now = self.world.hosts[self.leader].local(self.world.now);
+            let now = self.world.hosts[self.leader].local_time(self.world.now);
             if self
                 .watcher
-                .zip(self.daemon())
+                .zip(self.leader_daemon())
                 .is_some_and(|(watcher, leader)| !watcher(leader, now))
             {
                 return Err(format!("{what}: ended early"));
             }
             let took = self.world.now.since(begun);
-            if is_so(self) {
-                (self.tell)(&format!("{what}: after {:.1} s", took.as_secs_f64()));
+            if condition(self) {
+                (self.report)(&format!("{what}: after {:.1} s", took.as_secs_f64()));
                 return Ok(took);
             }
-            if self.world.now >= tell_at {
-                tell_at = tell_at.after(TELL_EVERY);
-                self.tell_spread(took);
+            if self.world.now >= report_at {
+                report_at = report_at.after(PROGRESS_INTERVAL);
+                self.report_distribution(took);
             }
-            if took > WITHIN {
+            if took > PHASE_TIMEOUT {
                 return Err(format!("{what}: not after {took:?}"));
             }
         }
     }
 
     /// Tells how far the release has come, while it spreads.
-    fn tell_spread(&self, took: Duration) {
+    fn report_distribution(&self, took: Duration) {
         let hosts = &self.world.hosts;
         let held: Vec<_> = hosts.iter().filter_map(|it| it.store.chunks_of(self.release)).collect();
         let whole = held.iter().filter(|chunks| **chunks == self.chunks).count();
         if self.world.state.is_none() && whole < hosts.len() {
             let percent = 100 * held.iter().sum::<usize>() / (self.chunks * hosts.len());
             let (seconds, begun) = (took.as_secs_f64(), held.len());
-            (self.tell)(&format!(
+            (self.report)(&format!(
                 "{seconds:.1} s: {begun} have begun, {whole} are done, {percent} % of all chunks have arrived"
             ));
         }
     }
 
-    fn daemon(&self) -> Option<&Node> {
+    fn leader_daemon(&self) -> Option<&Node> {
         self.world.hosts[self.leader].daemon.as_ref()
     }
 
     /// Returns whether all services are available by the leader's evidence, and all voters appointed.
     fn is_ready(&self) -> bool {
-        let Some(daemon) = self.daemon() else { return false };
+        let Some(daemon) = self.leader_daemon() else { return false };
         let (cluster, Some(coordinator)) = (daemon.cluster(), daemon.coordinator()) else {
             return false;
         };
         let Some(all) = cluster.groups().get(&group()) else { return false };
-        let now = self.world.hosts[self.leader].local(self.world.now);
+        let now = self.world.hosts[self.leader].local_time(self.world.now);
         let voters = cluster.voters();
         voters.voters.len() >= desired_voter_count(cluster.members().len())
             && !voters.is_joint()
@@ -281,65 +282,68 @@ impl<'a> Run<'a> {
 
     fn is_done(&self) -> bool {
         let rollouts = self
-            .daemon()
+            .leader_daemon()
             .and_then(|daemon| daemon.cluster().groups().get(&group()))
             .map(|it| &it.rollouts);
         let last = rollouts.and_then(|rollouts| rollouts.last());
-        last.is_some_and(|it| it.release == self.release && it.phase == RolloutPhase::Done)
+        last.is_some_and(|rollout| {
+            rollout.release == self.release && rollout.phase == RolloutPhase::Done
+        })
     }
 
     /// Seeds the release, and waits until every node has it.
-    fn spread(&mut self) -> Result<Measures, String> {
+    fn distribute(&mut self) -> Result<ScaleResults, String> {
         let nodes = self.world.hosts.len();
-        let made = self.world.mesh.plain_release(2, self.chunks, CHUNK_BYTES);
-        self.release = made.signed.id();
-        let header = made.signed.clone();
-        self.world.meter = Meter::of(nodes);
-        self.world.seed(SEED, made);
-        ask(&mut self.world, SEED, Operation::Register { header });
+        let built = self.world.mesh.plain_release(2, self.chunks, CHUNK_BYTES);
+        self.release = built.signed.id();
+        let header = built.signed.clone();
+        self.world.meter = TrafficMeter::new(nodes);
+        self.world.seed(SEED_HOST, built);
+        submit(&mut self.world, SEED_HOST, Operation::Register { header });
         // Only the distribution uses ticks: a rollout is timed to the millisecond, and has few events at once.
         self.world.queue.tick = (!self.full).then_some(TICK);
-        let took = self.until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
+        let took = self.run_until("the release is everywhere", Self::is_everywhere)?.as_secs_f64();
         self.world.queue.tick = None;
         let bytes = self.chunks as f64 * f64::from(CHUNK_BYTES);
-        let link = self.world.bulk.link as f64 * 1_000.0;
+        let link = self.world.bulk.default_capacity as f64 * 1_000.0;
         // All links are alike, so the bound is the time to send the release over one of them.
         let bound = bytes / link;
-        Ok(Measures {
+        Ok(ScaleResults {
             nodes,
             distribution_s: took,
             over_bound: took / bound,
             copies_between_zones: self.world.meter.most_chunks_between_zones() as f64
                 / self.chunks as f64,
             frames_per_node: self.world.meter.sent_by_all() as f64 / nodes as f64,
-            ..Measures::default()
+            ..ScaleResults::default()
         })
     }
 
-    fn roll_out(mut self, spread: Measures) -> Result<Measures, String> {
+    fn roll_out(mut self, spread: ScaleResults) -> Result<ScaleResults, String> {
         let nodes = spread.nodes;
-        self.world.meter = Meter::of(nodes);
-        ask(&mut self.world, SEED, deploy_of(self.release));
-        self.ends_at = self.rollout_for.map(|length| self.world.now.after(length));
+        self.world.meter = TrafficMeter::new(nodes);
+        submit(&mut self.world, SEED_HOST, deploy_forward(self.release));
+        self.ends_at = self.rollout_limit.map(|length| self.world.now.after(length));
         let is_over =
             |run: &Self| run.is_done() || run.ends_at.is_some_and(|at| run.world.now >= at);
-        let took = self.until("the rollout is measured", is_over)?.as_secs_f64();
+        let took = self.run_until("the rollout is measured", is_over)?.as_secs_f64();
         let is_done = self.is_done();
-        let cluster = self.daemon().map(|daemon| daemon.cluster().clone()).unwrap_or_default();
+        let cluster =
+            self.leader_daemon().map(|daemon| daemon.cluster().clone()).unwrap_or_default();
         let limit = cluster.groups().get(&group()).map(|group| group.limit(cluster.level()));
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
-        let Talk { sent, heard } = self.world.meter.of_host(self.leader);
-        let all = self.world.meter.sent_by_all() + self.world.meter.heard_by_all();
+        let HostTraffic { sent, received: heard } = self.world.meter.host_traffic(self.leader);
+        let all = self.world.meter.sent_by_all() + self.world.meter.received_by_all();
         let others = all - sent.frames - heard.frames;
-        let most_down = self.world.judge.most_down;
+        let most_down = self.world.checker.most_down;
         let virtual_s = self.world.now.since(Instant::ZERO).as_secs_f64();
         let mut restarts: Vec<_> =
-            self.world.judge.restarts.into_closed().iter().map(|it| it.took()).collect();
+            self.world.checker.restarts.into_closed().iter().map(|it| it.duration()).collect();
         restarts.sort();
         let median = restarts.get(restarts.len() / 2).map_or(0.0, Duration::as_secs_f64);
         let restarted = if is_done { nodes } else { restarts.len() };
         let rounds = (1 + restarted.saturating_sub(1).div_ceil(cap as usize)) as f64;
-        Ok(Measures {
+        Ok(ScaleResults {
             cap,
             rollout_s: took,
             over_restarts: took / (rounds * median),

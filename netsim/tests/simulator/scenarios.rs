@@ -4,30 +4,30 @@ use core::time::Duration;
 use std::path::{Path, PathBuf};
 
 use baton_base::mutant::Mutant;
-use baton_netsim::{Options, Story, Summary, options_for, run};
+use baton_netsim::{Scenario, SimulationOptions, SimulationSummary, options_for, run};
 
 /// Number of seeds with which each scenario runs.
 const SEEDS: u64 = 3;
 
-fn scenarios() -> PathBuf {
+fn scenario_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-fn play(path: &Path, seed: u64) -> Summary {
-    let story = Story::read(&std::fs::read_to_string(path).unwrap());
-    let story = story.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let options = Options { picture: true, ..Options::of(story) };
+fn run_scenario(path: &Path, seed: u64) -> SimulationSummary {
+    let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap());
+    let scenario = scenario.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let options = SimulationOptions { picture: true, ..SimulationOptions::for_scenario(scenario) };
     run(seed, &options)
-        .unwrap_or_else(|it| panic!("{}, seed {seed}: {}", path.display(), it.reason))
+        .unwrap_or_else(|failure| panic!("{}, seed {seed}: {}", path.display(), failure.reason))
 }
 
 #[test]
-fn every_scenario_ends_as_it_says() {
+fn every_scenario_ends_with_its_stated_outcome() {
     let mut ran = 0;
-    for file in std::fs::read_dir(scenarios()).unwrap() {
+    for file in std::fs::read_dir(scenario_dir()).unwrap() {
         let path = file.unwrap().path();
         for seed in 1..=SEEDS {
-            assert!(play(&path, seed).picture.unwrap().ends_with("</svg>\n"));
+            assert!(run_scenario(&path, seed).picture.unwrap().ends_with("</svg>\n"));
         }
         ran += 1;
     }
@@ -35,8 +35,8 @@ fn every_scenario_ends_as_it_says() {
 }
 
 #[test]
-fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
-    for (mutant, words) in [
+fn scenario_mutants_break_the_expected_rule() {
+    for (mutant, message) in [
         (Mutant::ShutdownUnseen, "the balancer still sends to it"),
         (Mutant::ShutdownCutsRequests, "a request waits for its answer"),
         (Mutant::MoveForgotten, "says that it never began"),
@@ -85,17 +85,17 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::JobBesideItself, "beside that of host"),
         (Mutant::JobMissedSilently, "nobody hears what became of the run"),
     ] {
-        let options = Options { mutant: Some(mutant), ..options_for(mutant) };
+        let options = SimulationOptions { mutant: Some(mutant), ..options_for(mutant) };
         let failure = (1..=10).find_map(|seed| run(seed, &options).err());
         let reason = failure.unwrap_or_else(|| panic!("{mutant:?} is not caught")).reason;
-        assert!(reason.contains(words), "{mutant:?}: {reason}");
+        assert!(reason.contains(message), "{mutant:?}: {reason}");
     }
 }
 
 #[test]
 fn two_followers_race_for_a_push() {
     let is_race = |seed| {
-        play(&scenarios().join("two-followers.toml"), seed)
+        run_scenario(&scenario_dir().join("two-followers.toml"), seed)
             .tally
             .steps
             .contains_key("follower overtaken")
@@ -104,27 +104,30 @@ fn two_followers_race_for_a_push() {
 }
 
 #[test]
-fn a_push_whose_release_has_too_low_a_number_is_built_again() {
-    let steps = play(&scenarios().join("slow-follower.toml"), 1).tally.steps;
+fn push_is_rebuilt_if_its_sequence_number_is_too_low() {
+    let steps = run_scenario(&scenario_dir().join("slow-follower.toml"), 1).tally.steps;
     assert!(steps.contains_key("push built again"), "the scenario does not show what it is for");
 }
 
 /// The holder asks again after a moment, instead of waiting until the answer is overdue, which would lose a second.
 #[test]
-fn a_leader_that_does_not_know_its_own_permit_yet_holds_nobody_up() {
+fn leader_that_has_not_applied_a_grant_yet_barely_delays_the_holder() {
     // With some seeds, two operators order the two releases at once, and only one is rolled out.
-    let mut runs = (1..=10).map(|seed| play(&scenarios().join("slow-leader.toml"), seed));
+    let mut runs =
+        (1..=10).map(|seed| run_scenario(&scenario_dir().join("slow-leader.toml"), seed));
     let summary = runs
-        .find(|it| it.tally.permits == 40 && it.restarts.iter().any(|it| it.asked > 1))
+        .find(|summary| {
+            summary.tally.permits == 40 && summary.restarts.iter().any(|it| it.begin_requests > 1)
+        })
         .expect("nobody was told no: the scenario does not show what it is for");
-    let waited = |it: &baton_netsim::Restart| it.begun.unwrap() - it.granted;
+    let waited = |it: &baton_netsim::RestartTimes| it.begun.unwrap() - it.granted;
     let longest = summary.restarts.iter().map(waited).max().unwrap();
     assert!(longest < Duration::from_millis(700), "{longest:?}");
 }
 
 #[test]
-fn a_scenario_with_a_word_that_is_none_is_refused_by_its_place() {
+fn misspelled_key_is_rejected_with_the_expected_key() {
     let text = "about = \"x\"\nhosts = 3\ncap = 1\nreleases = []\nends = \"done\"\n\
                 [[fault]]\nat = 1.0\nkind = \"crash\"\nhost = 1\nwiat = 2.0\n";
-    assert!(Story::read(text).unwrap_err().to_string().contains("wait"));
+    assert!(Scenario::parse(text).unwrap_err().to_string().contains("wait"));
 }

@@ -3,24 +3,27 @@
 use std::process::Command;
 
 use baton_base::mutant::Mutant;
-use baton_netsim::{GuardTrial, MUTANTS, Options, Restart, Summary, TrialEnd, options_for, run};
+use baton_netsim::{
+    GuardTrial, GuardTrialOutcome, MUTANTS, RestartTimes, SimulationOptions, SimulationSummary,
+    options_for, run,
+};
 
 /// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of them. A debug build
 /// is about ten times slower.
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 40 };
 
-fn hold(seeds: impl Iterator<Item = u64>) {
-    hold_in(20, seeds);
+fn assert_seeds_pass(seeds: impl Iterator<Item = u64>) {
+    assert_seeds_pass_on(20, seeds);
 }
 
-fn hold_in(hosts: usize, seeds: impl Iterator<Item = u64>) {
-    hold_with(&Options { hosts, ..Options::default() }, seeds);
+fn assert_seeds_pass_on(hosts: usize, seeds: impl Iterator<Item = u64>) {
+    assert_seeds_pass_with(&SimulationOptions { hosts, ..SimulationOptions::default() }, seeds);
 }
 
-fn hold_with(options: &Options, seeds: impl Iterator<Item = u64>) {
+fn assert_seeds_pass_with(options: &SimulationOptions, seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
         if let Err(failure) = run(seed, options) {
-            let (reason, replay) = (&failure.reason, failure.replay());
+            let (reason, replay) = (&failure.reason, failure.replay_command());
             panic!("{reason}\nreplay: {replay}\n{}", failure.tail.join("\n"));
         }
     }
@@ -28,51 +31,68 @@ fn hold_with(options: &Options, seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn a_worker_with_once_never_runs_twice() {
-    hold_with(&Options { hosts: 5, once: true, ..Options::default() }, 1..=SEEDS);
+    assert_seeds_pass_with(
+        &SimulationOptions { hosts: 5, once: true, ..SimulationOptions::default() },
+        1..=SEEDS,
+    );
 }
 
 #[test]
 fn every_property_holds_under_faults_even_seeds() {
-    hold((1..=SEEDS).filter(|seed| seed % 2 == 0));
+    assert_seeds_pass((1..=SEEDS).filter(|seed| seed % 2 == 0));
 }
 
 #[test]
 fn every_property_holds_under_faults_odd_seeds() {
-    hold((1..=SEEDS).filter(|seed| seed % 2 == 1));
+    assert_seeds_pass((1..=SEEDS).filter(|seed| seed % 2 == 1));
 }
 
 /// Small meshes run fast, and reveal problems with voters and with groups of two.
 #[test]
 fn every_property_holds_under_faults_in_small_meshes() {
     for hosts in [3, 4, 5, 7, 10] {
-        hold_in(hosts, 1..=SEEDS / 3);
+        assert_seeds_pass_on(hosts, 1..=SEEDS / 3);
     }
 }
 
 #[test]
 fn every_property_holds_under_faults_with_two_slots() {
-    hold_with(&Options { hosts: 7, two_slots: true, ..Options::default() }, 1..=SEEDS);
+    assert_seeds_pass_with(
+        &SimulationOptions { hosts: 7, two_slots: true, ..SimulationOptions::default() },
+        1..=SEEDS,
+    );
 }
 
 #[test]
 fn every_property_holds_under_faults_with_daemons_of_two_levels() {
     for hosts in [3, 5, 8] {
-        hold_with(&Options { hosts, upgrades: true, ..Options::default() }, 1..=SEEDS / 3);
+        assert_seeds_pass_with(
+            &SimulationOptions { hosts, upgrades: true, ..SimulationOptions::default() },
+            1..=SEEDS / 3,
+        );
     }
 }
 
 #[test]
 fn every_property_holds_under_faults_with_a_job_each_minute() {
     for hosts in [3, 20] {
-        hold_with(&Options { hosts, jobs: true, ..Options::default() }, 1..=SEEDS / 3);
+        assert_seeds_pass_with(
+            &SimulationOptions { hosts, jobs: true, ..SimulationOptions::default() },
+            1..=SEEDS / 3,
+        );
     }
 }
 
 #[test]
 fn every_property_holds_under_faults_while_ports_and_servers_change() {
     for two_slots in [false, true] {
-        hold_with(
-            &Options { hosts: 5, two_slots, documents: true, ..Options::default() },
+        assert_seeds_pass_with(
+            &SimulationOptions {
+                hosts: 5,
+                two_slots,
+                documents: true,
+                ..SimulationOptions::default()
+            },
             1..=SEEDS / 3,
         );
     }
@@ -81,8 +101,14 @@ fn every_property_holds_under_faults_while_ports_and_servers_change() {
 #[test]
 fn every_property_holds_under_faults_while_a_secret_changes() {
     for (hosts, two_slots, churn) in [(5, false, false), (5, true, false), (7, false, true)] {
-        hold_with(
-            &Options { hosts, two_slots, churn, settings: true, ..Options::default() },
+        assert_seeds_pass_with(
+            &SimulationOptions {
+                hosts,
+                two_slots,
+                churn,
+                settings: true,
+                ..SimulationOptions::default()
+            },
             1..=SEEDS / 3,
         );
     }
@@ -91,43 +117,49 @@ fn every_property_holds_under_faults_while_a_secret_changes() {
 #[test]
 fn every_property_holds_under_faults_with_a_site_of_files_on_the_same_hosts() {
     for hosts in [3, 7] {
-        hold_with(&Options { hosts, site: true, ..Options::default() }, 1..=SEEDS / 3);
+        assert_seeds_pass_with(
+            &SimulationOptions { hosts, site: true, ..SimulationOptions::default() },
+            1..=SEEDS / 3,
+        );
     }
 }
 
 #[test]
 fn every_property_holds_while_servers_come_and_go() {
-    hold_with(&Options { hosts: 9, churn: true, ..Options::default() }, 1..=SEEDS / 2);
+    assert_seeds_pass_with(
+        &SimulationOptions { hosts: 9, churn: true, ..SimulationOptions::default() },
+        1..=SEEDS / 2,
+    );
 }
 
 /// `netsim false-alarms` runs 5,000 of them.
 #[test]
-fn errors_with_other_causes_take_no_good_release_back() {
+fn unrelated_errors_never_roll_back_a_good_release() {
     for seed in 1..=4 * SEEDS {
         let end =
             GuardTrial::Good.run(seed).unwrap_or_else(|it| panic!("seed {seed}: {}", it.reason));
-        assert_ne!(end, TrialEnd::RolledBack, "seed {seed}");
+        assert_ne!(end, GuardTrialOutcome::RolledBack, "seed {seed}");
     }
 }
 
 /// In a mesh of this size, not every node is connected to every other.
 #[test]
 fn every_property_holds_under_faults_in_a_large_mesh() {
-    hold_in(70, 1..=SEEDS.div_ceil(20));
+    assert_seeds_pass_on(70, 1..=SEEDS.div_ceil(20));
 }
 
-fn calm(hosts: usize) -> Summary {
-    run(1, &Options { hosts, faults: false, ..Options::default() }).unwrap()
+fn run_without_faults(hosts: usize) -> SimulationSummary {
+    run(1, &SimulationOptions { hosts, faults: false, ..SimulationOptions::default() }).unwrap()
 }
 
 /// With 20 nodes at 10 %, two restart at a time after the first one; with 19, one at a time. Eleven rounds of the
 /// former take hardly longer than eleven of the latter. No node restarts twice, and a free permit is granted at once.
 #[test]
-fn a_calm_rollout_takes_hardly_longer_than_the_restarts_that_it_must() {
-    let [alone, both] = [19, 20].map(calm);
+fn rollout_without_faults_takes_barely_longer_than_its_restarts() {
+    let [alone, both] = [19, 20].map(run_without_faults);
     assert_eq!((alone.tally.permits, both.tally.permits), (19, 20));
     assert_eq!(both.tally.rollouts, [("done", 2)].into());
-    let mut single: Vec<_> = alone.restarts.iter().map(Restart::took).collect();
+    let mut single: Vec<_> = alone.restarts.iter().map(RestartTimes::duration).collect();
     single.sort();
     let (first, last) = (both.restarts.first().unwrap(), both.restarts.last().unwrap());
     let ratio = (last.closed - first.granted).as_secs_f64() / (single[9] * 11).as_secs_f64();
@@ -257,14 +289,15 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
 
 /// Mistakes that need more seeds take minutes: `netsim mutants` makes all of them.
 #[test]
-fn deliberate_mistakes_are_caught() {
-    let is_quick = |it: &Mutant| seeds_to_catch(*it) <= if cfg!(debug_assertions) { 2 } else { 10 };
+fn quick_mutants_are_caught() {
+    let is_quick =
+        |mutant: &Mutant| seeds_to_catch(*mutant) <= if cfg!(debug_assertions) { 2 } else { 10 };
     let is_caught = |mutant: Mutant| {
-        let sound = options_for(mutant);
-        let options = Options { mutant: Some(mutant), ..sound.clone() };
+        let unmutated = options_for(mutant);
+        let options = SimulationOptions { mutant: Some(mutant), ..unmutated.clone() };
         // A seed that also fails without the mistake has caught something else.
         (1..=seeds_to_catch(mutant))
-            .any(|seed| run(seed, &options).is_err() && run(seed, &sound).is_ok())
+            .any(|seed| run(seed, &options).is_err() && run(seed, &unmutated).is_ok())
     };
     let missed = Vec::from_iter(MUTANTS.into_iter().filter(is_quick).filter(|it| !is_caught(*it)));
     assert!(missed.is_empty(), "not caught within their seeds: {missed:?}");
@@ -272,7 +305,7 @@ fn deliberate_mistakes_are_caught() {
 
 #[test]
 fn every_property_holds_while_portions_travel_before_their_releases() {
-    let options = Options { hosts: 6, portions: true, ..Options::default() };
+    let options = SimulationOptions { hosts: 6, portions: true, ..SimulationOptions::default() };
     for seed in 1..=4 {
         let steps = run(seed, &options).unwrap().tally.steps;
         assert!(steps.contains_key("chunk before its release"), "seed {seed}: {steps:?}");
@@ -280,13 +313,13 @@ fn every_property_holds_while_portions_travel_before_their_releases() {
 }
 
 #[test]
-fn a_seed_does_the_same_in_another_process() {
-    let here = run(7, &Options::default()).unwrap().trace;
+fn seed_gives_the_same_trace_in_another_process() {
+    let here = run(7, &SimulationOptions::default()).unwrap().trace;
     let there = Command::new(env!("CARGO_BIN_EXE_netsim"))
         .args(["replay", "7", "--quiet"])
         .output()
         .unwrap();
     assert_eq!(String::from_utf8(there.stdout).unwrap().trim(), here);
-    let other = run(8, &Options::default()).unwrap().trace;
+    let other = run(8, &SimulationOptions::default()).unwrap().trace;
     assert_ne!(other, here, "another seed is another run");
 }

@@ -7,22 +7,22 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod measurement;
-mod site;
+mod testbed;
 mod tools;
-mod work;
+mod workload;
 
 use std::path::PathBuf;
 
 use clap::Parser;
-use measurement::{Measured, measure};
-use tools::Tool;
-use work::{Case, HUGE, WORKS, Work};
+use measurement::{TransferMeasurement, measure};
+use tools::TransferTool;
+use workload::{HUGE, WORKLOADS, Workload, WorkloadScenario};
 
 /// Compare the distribution of baton with other tools, and with the theoretical bound.
 #[derive(Parser)]
 struct Arguments {
     /// Measure only these.
-    #[arg(value_parser = WORKS.map(|work| work.name))]
+    #[arg(value_parser = WORKLOADS.map(|workload| workload.name))]
     works: Vec<String>,
     /// Number of runs. The median of each figure is printed.
     #[arg(long, default_value_t = 5)]
@@ -56,43 +56,49 @@ const COLUMNS: [&str; 9] = [
 fn main() {
     let arguments = Arguments::parse();
     println!("| {} |\n|{}", COLUMNS.join(" | "), " --- |".repeat(COLUMNS.len()));
-    let is_wanted = |work: &&Work| match arguments.works.as_slice() {
-        [] => work.name != HUGE,
-        names => names.iter().any(|it| it == work.name),
+    let is_selected = |workload: &&Workload| match arguments.works.as_slice() {
+        [] => workload.name != HUGE,
+        names => names.iter().any(|it| it == workload.name),
     };
-    for work in WORKS.iter().filter(is_wanted) {
-        let others = work.others.iter().filter(|tool| tool.is_installed());
+    for workload in WORKLOADS.iter().filter(is_selected) {
+        let others = workload.other_tools.iter().filter(|tool| tool.is_installed());
         let others = others.map(|tool| (*tool, arguments.other_runs.unwrap_or(arguments.runs)));
-        for (tool, count) in [(Tool::Baton, arguments.runs)].into_iter().chain(others) {
-            let once = |_| measure(work, tool, &arguments.directory, &arguments.congestion);
+        for (tool, count) in [(TransferTool::Baton, arguments.runs)].into_iter().chain(others) {
+            let once = |_| measure(workload, tool, &arguments.directory, &arguments.congestion);
             if count > 0 {
-                print(work, tool, &(0..count).map(once).collect::<Vec<_>>());
+                print(workload, tool, &(0..count).map(once).collect::<Vec<_>>());
             }
         }
     }
 }
 
-fn print(work: &Work, tool: Tool, runs: &[Measured]) {
-    let median = |figure: fn(&Measured) -> f64| {
+fn print(workload: &Workload, tool: TransferTool, runs: &[TransferMeasurement]) {
+    let median = |figure: fn(&TransferMeasurement) -> f64| {
         let mut figures: Vec<_> = runs.iter().map(figure).collect();
         figures.sort_by(f64::total_cmp);
         figures[figures.len() / 2]
     };
     let (seconds, received) = (median(|it| it.last), median(|it| it.received_copies));
-    let besides = match work.case {
-        Case::Restart => format!("{:.1} % fetched again", median(|it| it.surplus_copies) * 100.0),
-        Case::Update => format!("{received:.2} × the change per host"),
-        Case::Zones => format!("{:.2} copies between the zones", median(|it| it.crossed_copies)),
-        _ if tool == Tool::Baton => format!("{:.0} MiB of memory", median(|it| it.memory_mib)),
+    let besides = match workload.scenario {
+        WorkloadScenario::Restart => {
+            format!("{:.1} % fetched again", median(|it| it.surplus_copies) * 100.0)
+        }
+        WorkloadScenario::Update => format!("{received:.2} × the change per host"),
+        WorkloadScenario::Zones => {
+            format!("{:.2} copies between the zones", median(|it| it.cross_zone_copies))
+        }
+        _ if tool == TransferTool::Baton => {
+            format!("{:.0} MiB of memory", median(|it| it.memory_mib))
+        }
         _ => String::new(),
     };
     println!(
         "| {} | {tool} | {seconds:.1} | {:.1} | {} | {:.2} | {:.2} | {:.1} | {besides} |",
-        work.name,
+        workload.name,
         median(|it| it.seeding),
-        work.bound().map_or(String::new(), |bound| format!("{:.2}", seconds / bound)),
+        workload.lower_bound().map_or(String::new(), |bound| format!("{:.2}", seconds / bound)),
         median(|it| it.last / it.median),
         median(|it| it.seed_copies),
-        median(|it| it.processor),
+        median(|it| it.cpu_time),
     );
 }

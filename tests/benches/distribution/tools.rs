@@ -3,22 +3,22 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use baton_tests::binaries::{baton, build, find_installed, run};
 use baton_tests::mesh::wait;
-use baton_tests::programs::{baton, build, installed, run};
-use baton_tests::shaped::ShapedNetwork;
+use baton_tests::shaped_network::ShapedNetwork;
 use serde_json::Value;
 
-use crate::site::{FILES, Site};
-use crate::work::Case;
+use crate::testbed::{FILES, Testbed};
+use crate::workload::WorkloadScenario;
 
 /// Port on which each aria2 listens.
 const PEER_PORT: u16 = 6881;
 
 /// File that shows that another tool has completed the copy on a host.
-const DONE: &str = "done";
+const DONE_MARKER: &str = "done";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tool {
+pub enum TransferTool {
     Baton,
     /// BitTorrent, without encryption.
     Aria2,
@@ -28,7 +28,7 @@ pub enum Tool {
     RsyncOverSsh,
 }
 
-impl fmt::Display for Tool {
+impl fmt::Display for TransferTool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RsyncOverSsh => f.write_str("rsync over ssh"),
@@ -37,7 +37,7 @@ impl fmt::Display for Tool {
     }
 }
 
-impl Tool {
+impl TransferTool {
     /// Returns whether all programs of the tool are there. Reports a skip otherwise.
     pub fn is_installed(self) -> bool {
         let programs: &[&str] = match self {
@@ -46,59 +46,60 @@ impl Tool {
             Self::Rsync => &["rsync"],
             Self::RsyncOverSsh => &["rsync", "ssh", "ssh-keygen", "sshd"],
         };
-        programs.iter().all(|program| installed(program).is_some())
+        programs.iter().all(|program| find_installed(program).is_some())
     }
 
     /// Starts the programs that would run before a release, and waits until they are ready.
-    pub fn prepare(self, site: &mut Site) {
+    pub fn prepare(self, site: &mut Testbed) {
         match self {
             Self::Baton => form_mesh(site),
             Self::Aria2 => start_tracker(site),
-            Self::Rsync => site.work.timed().for_each(|host| start_rsync(site, host)),
+            Self::Rsync => site.work.timed_hosts().for_each(|host| start_rsync(site, host)),
             Self::RsyncOverSsh => start_ssh(site),
         }
     }
 
     /// Seeds the files, and returns while they spread.
-    pub fn send(self, site: &mut Site) {
-        site.sendings += 1;
+    pub fn send(self, site: &mut Testbed) {
+        site.send_count += 1;
         match self {
             Self::Baton => {
-                let seed = format!("seed source --version v{}", site.sendings);
-                run(&mut site.command(0, baton(), &seed)).code(0);
+                let seed = format!("seed source --version v{}", site.send_count);
+                run(&mut site.command(0, baton(), &seed)).assert_code(0);
             }
             Self::Aria2 => start_peers(site),
-            Self::Rsync | Self::RsyncOverSsh => site.work.timed().for_each(|host| {
+            Self::Rsync | Self::RsyncOverSsh => site.work.timed_hosts().for_each(|host| {
                 let address = ShapedNetwork::address(host);
                 let to = match self {
                     Self::Rsync => format!("{address}::home"),
                     _ => format!("-e 'ssh -F ssh.conf' {address}:{}", site.home(host).display()),
                 };
                 let mut command = site.command(0, "sh", "-c");
-                command.arg(format!("rsync -a source/{FILES} {to} && touch {host}/{DONE}"));
+                command.arg(format!("rsync -a source/{FILES} {to} && touch {host}/{DONE_MARKER}"));
                 site.launch(0, command);
             }),
         }
     }
 
     /// Returns the copy on a host, once the tool has completed it.
-    pub fn copy(self, site: &Site, host: usize) -> Option<PathBuf> {
+    pub fn completed_copy(self, site: &Testbed, host: usize) -> Option<PathBuf> {
         let home = site.home(host);
         if self != Self::Baton {
-            return home.join(DONE).exists().then(|| home.join(FILES));
+            return home.join(DONE_MARKER).exists().then(|| home.join(FILES));
         }
         let staged: Vec<_> = home.join("releases/bench").read_dir().ok()?.flatten().collect();
-        let newest = staged.iter().max_by_key(|it| it.metadata().unwrap().modified().unwrap())?;
-        (staged.len() == site.sendings).then(|| newest.path().join("tree").join(FILES))
+        let newest =
+            staged.iter().max_by_key(|entry| entry.metadata().unwrap().modified().unwrap())?;
+        (staged.len() == site.send_count).then(|| newest.path().join("tree").join(FILES))
     }
 }
 
-fn form_mesh(site: &mut Site) {
+fn form_mesh(site: &mut Testbed) {
     let service = "service = 'bench'\n[run]\ncommand = ['true']\n[ready]\ncommand = ['true']\n";
     site.write("source/baton.toml", service, 0o644);
-    run(&mut site.command(0, baton(), "init bench")).code(0);
+    run(&mut site.command(0, baton(), "init bench")).assert_code(0);
     start_daemon(site, 0);
-    let token = site.until_done(0, baton(), "token --uses 99");
+    let token = site.retry_until_success(0, baton(), "token --uses 99");
     let hosts = site.network.hosts();
     for host in 1..hosts {
         site.write(&format!("{host}/token"), &token, 0o600);
@@ -107,19 +108,20 @@ fn form_mesh(site: &mut Site) {
     for host in 0..hosts {
         wait("the mesh is whole", || {
             let status: Value =
-                serde_json::from_str(&site.until_done(host, baton(), "status -o json")).ok()?;
+                serde_json::from_str(&site.retry_until_success(host, baton(), "status -o json"))
+                    .ok()?;
             (status["connected"] == hosts && status["groups"][0]["members"] == hosts).then_some(())
         });
     }
 }
 
-pub fn start_daemon(site: &mut Site, host: usize) {
+pub fn start_daemon(site: &mut Testbed, host: usize) {
     let (home, address) = (site.home(host), ShapedNetwork::address(host));
     let token = home.join("token");
     let zone = if site.work.links()[host].is_remote { "remote" } else { "local" };
-    let limit = site.work.speed.filter(|_| site.work.case == Case::Limited);
+    let limit = site.work.speed.filter(|_| site.work.scenario == WorkloadScenario::Limited);
     let limits = limit
-        .map(|it| format!("upload = '{it} Mbit/s'\ndownload = '{it} Mbit/s'\n"))
+        .map(|speed| format!("upload = '{speed} Mbit/s'\ndownload = '{speed} Mbit/s'\n"))
         .unwrap_or_default();
     let settings = format!(
         "data_dir = {home:?}\nname = 'n{host}'\nzone = '{zone}'\nlisten = '{address}:7400'\nagent_check = 'off'\n\
@@ -127,7 +129,7 @@ pub fn start_daemon(site: &mut Site, host: usize) {
     );
     site.write(&format!("{host}.toml"), settings, 0o644);
     let arguments = format!("node --config {host}.toml");
-    if site.work.case != Case::CorruptPeer || host != site.work.receivers {
+    if site.work.scenario != WorkloadScenario::CorruptPeer || host != site.work.receivers {
         return site.start(host, baton(), &arguments);
     }
     let broken = build(&["--package", "baton-broken"], "baton-broken");
@@ -137,7 +139,7 @@ pub fn start_daemon(site: &mut Site, host: usize) {
 }
 
 /// Starts a tracker that names all hosts to everybody. Its answer is a plain file (BEP 23).
-fn start_tracker(site: &mut Site) {
+fn start_tracker(site: &mut Testbed) {
     let peer =
         |host| [&ShapedNetwork::address(host).octets()[..], &PEER_PORT.to_be_bytes()].concat();
     let peers: Vec<_> = (0..site.network.hosts()).flat_map(peer).collect();
@@ -147,22 +149,22 @@ fn start_tracker(site: &mut Site) {
         0o644,
     );
     site.start(0, "python3", "-m http.server 80");
-    site.until_done(0, "curl", "--fail --noproxy * localhost/announce");
+    site.retry_until_success(0, "curl", "--fail --noproxy * localhost/announce");
 }
 
-fn start_peers(site: &mut Site) {
+fn start_peers(site: &mut Testbed) {
     let tracker = ShapedNetwork::address(0);
     let torrent = format!(
         "--piece-length=18 --announce=http://{tracker}/announce --output=torrent source/{FILES}"
     );
-    run(&mut site.command(0, "mktorrent", &torrent)).code(0);
-    site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE}\"\n"), 0o755);
+    run(&mut site.command(0, "mktorrent", &torrent)).assert_code(0);
+    site.write("mark", format!("#!/bin/sh\ntouch \"${{3%%/{FILES}*}}/{DONE_MARKER}\"\n"), 0o755);
     let common = format!(
         "--no-conf --no-proxy={tracker} --listen-port={PEER_PORT} --enable-dht=false --seed-ratio=0 --file-allocation=none \
          --bt-max-peers=0 --bt-request-peer-speed-limit=1000M --bt-tracker-interval=2 --torrent-file=torrent"
     );
     site.start(0, "aria2c", &format!("{common} --dir=source --bt-seed-unverified"));
-    for host in site.work.timed() {
+    for host in site.work.timed_hosts() {
         site.start(
             host,
             "aria2c",
@@ -171,7 +173,7 @@ fn start_peers(site: &mut Site) {
     }
 }
 
-fn start_rsync(site: &mut Site, host: usize) {
+fn start_rsync(site: &mut Testbed, host: usize) {
     let home = site.home(host);
     let settings = format!(
         "reverse lookup = no\n[home]\npath = {}\nread only = no\nuid = 0\ngid = 0\n",
@@ -179,12 +181,12 @@ fn start_rsync(site: &mut Site, host: usize) {
     );
     site.write(&format!("{host}.conf"), settings, 0o644);
     site.start(host, "rsync", &format!("--daemon --no-detach --config={host}.conf"));
-    site.until_done(0, "rsync", &format!("{}::", ShapedNetwork::address(host)));
+    site.retry_until_success(0, "rsync", &format!("{}::", ShapedNetwork::address(host)));
 }
 
 /// Starts an ssh server on each receiver, which takes only a key of this run. No file of root's own is read for a login.
-fn start_ssh(site: &mut Site) {
-    run(site.command(0, "ssh-keygen", "-q -t ed25519 -f key -N").arg("")).code(0);
+fn start_ssh(site: &mut Testbed) {
+    run(site.command(0, "ssh-keygen", "-q -t ed25519 -f key -N").arg("")).assert_code(0);
     let (key, public) = (site.path("key"), site.path("key.pub"));
     site.write("known", format!("* {}", std::fs::read_to_string(&public).unwrap()), 0o644);
     site.write(
@@ -200,8 +202,12 @@ fn start_ssh(site: &mut Site) {
     );
     site.write("sshd.conf", settings, 0o644);
     std::fs::create_dir_all("/run/sshd").unwrap();
-    for host in site.work.timed() {
-        site.start(host, installed("sshd").unwrap(), "-D -e -f sshd.conf");
-        site.until_done(0, "ssh", &format!("-F ssh.conf {} true", ShapedNetwork::address(host)));
+    for host in site.work.timed_hosts() {
+        site.start(host, find_installed("sshd").unwrap(), "-D -e -f sshd.conf");
+        site.retry_until_success(
+            0,
+            "ssh",
+            &format!("-F ssh.conf {} true", ShapedNetwork::address(host)),
+        );
     }
 }

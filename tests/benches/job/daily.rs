@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use baton_spec::service::{self, BuildRecipe};
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 
 use crate::median;
 use crate::servers::{self, get};
-use crate::steps::{STATISTICS, STATISTICS_PORT, unused};
+use crate::steps::{STATISTICS, STATISTICS_PORT, drained_servers};
 
 /// Project that its framework's own generator makes.
 struct Project {
@@ -66,40 +66,42 @@ const PROJECTS: [Project; 2] = [
 const OFFLINE: &str = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/packages NPM_CONFIG_OFFLINE=true NPM_CONFIG_AUDIT=false NEXT_TELEMETRY_DISABLED=1";
 
 /// Beginnings of the lines that end the steps before the rollout.
-const LINES: [&str; 4] = ["uploaded", "compile-begins", "compile-ends", "release "];
+const STEP_MARKERS: [&str; 4] = ["uploaded", "compile-begins", "compile-ends", "release "];
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
-pub struct Options {
+pub struct DailyOptions {
     /// Measure only this project.
     #[arg(value_parser = PROJECTS.map(|it| it.name))]
     project: Option<String>,
 }
 
-/// Seconds from the command to each of [`LINES`], to the first drain, and to the end.
-type Moments = [f64; 6];
+/// Seconds from the command to each of [`STEP_MARKERS`], to the first drain, and to the end.
+type Timestamps = [f64; 6];
 
-pub fn compare(options: &Options, runs: u32, alone: bool) {
+pub fn compare(options: &DailyOptions, runs: u32, alone: bool) {
     println!(
         "| project | tool | upload | dependencies | compile | pack | tasks and transfer | until the first drain | rollout |\n|{}",
         " --- |".repeat(9)
     );
-    for project in
-        PROJECTS.iter().filter(|it| options.project.as_deref().is_none_or(|name| name == it.name))
+    for project in PROJECTS
+        .iter()
+        .filter(|project| options.project.as_deref().is_none_or(|name| name == project.name))
     {
         let lab = servers::start(&["web1", "web2", "lb1", LAPTOP]);
         project.prepare(&lab);
-        let own = project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
+        let baton_time =
+            project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
         if !alone {
             let line = project.prepare_rsync(&lab);
             let copy = |edition| {
                 project.edit(&lab[LAPTOP], edition);
-                timed(&lab[LAPTOP], &line, || false)
+                run_timed(&lab[LAPTOP], &line, || false)
             };
             copy(0);
             let other = project.print("rsync and ssh", (1..=runs).map(copy));
-            println!("| {} | ratio | | | | | | {:.2} | |", project.name, own / other);
+            println!("| {} | ratio | | | | | | {:.2} | |", project.name, baton_time / other);
         }
     }
 }
@@ -129,21 +131,21 @@ impl Project {
             &format!("printf '%s\\n' {OFFLINE} | baton env import --build=only"),
             "baton group set web --min-healthy 2s && baton deploy",
         ] {
-            laptop.typed(line).code(0);
+            laptop.run_as_user(line).assert_code(0);
         }
     }
 
-    fn edit(&self, laptop: &Server, edition: u32) {
+    fn edit(&self, laptop: &LabServer, edition: u32) {
         laptop
-            .typed(&format!("sed -i 's/edition-[0-9]*/edition-{edition}/' {}", self.page))
-            .code(0);
+            .run_as_user(&format!("sed -i 's/edition-[0-9]*/edition-{edition}/' {}", self.page))
+            .assert_code(0);
     }
 
-    fn deploy(&self, lab: &Lab, edition: u32) -> Moments {
-        let drains = || !unused((lab["lb1"].address, STATISTICS_PORT).into()).is_empty();
+    fn deploy(&self, lab: &Lab, edition: u32) -> Timestamps {
+        let drains = || !drained_servers((lab["lb1"].address, STATISTICS_PORT).into()).is_empty();
         wait("both servers get users", || (!drains()).then_some(()));
         self.edit(&lab[LAPTOP], edition);
-        let moments = timed(&lab[LAPTOP], "baton deploy", drains);
+        let moments = run_timed(&lab[LAPTOP], "baton deploy", drains);
         let page = get((lab["web2"].address, 8000).into(), "/").unwrap();
         assert!(page.contains(&format!("edition-{edition}")) && moments[4] < moments[5], "{page}");
         moments
@@ -151,7 +153,7 @@ impl Project {
 
     /// Gives the login on `web1` the runtime and the commands of the build. Returns the line that uses them.
     fn prepare_rsync(&self, lab: &Lab) -> String {
-        let file = service::parse(&lab[LAPTOP].typed("cat baton.toml").stdout).unwrap();
+        let file = service::parse(&lab[LAPTOP].run_as_user("cat baton.toml").stdout).unwrap();
         let BuildRecipe::Command { install: Some(install), command, .. } =
             file.build.unwrap().recipe
         else {
@@ -173,7 +175,7 @@ impl Project {
     }
 
     /// Prints the medians, and returns that of the time until the first drain.
-    fn print(&self, tool: &str, runs: impl Iterator<Item = Moments>) -> f64 {
+    fn print(&self, tool: &str, runs: impl Iterator<Item = Timestamps>) -> f64 {
         let runs =
             Vec::from_iter(runs.map(|[uploaded, begun, compiled, packed, drained, done]| {
                 let compile = compiled - begun;
@@ -195,28 +197,28 @@ impl Project {
 }
 
 /// Types a line. If no server `drains` meanwhile, its end counts as that moment.
-fn timed(laptop: &Server, line: &str, drains: impl Fn() -> bool) -> Moments {
+fn run_timed(laptop: &LabServer, line: &str, drains: impl Fn() -> bool) -> Timestamps {
     let begun = Instant::now();
     let now = || begun.elapsed().as_secs_f64();
-    let mut typed = laptop
-        .typing(&format!("({line}) 2>&1"))
+    let mut child = laptop
+        .user_command(&format!("({line}) 2>&1"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let lines = BufReader::new(typed.stdout.take().unwrap()).lines().map(|it| (now(), it.unwrap()));
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(|it| (now(), it.unwrap()));
     let (lines, drained) = std::thread::scope(|scope| {
         let reader =
             scope.spawn(|| Vec::from_iter(lines.inspect(|(at, it)| eprintln!("{at:6.2} {it}"))));
         while !reader.is_finished() && !drains() {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let drained = (!reader.is_finished()).then(now);
         (reader.join().unwrap(), drained)
     });
-    assert!(typed.wait().unwrap().success(), "{line}");
-    let [uploaded, begins, ends, packed] =
-        LINES.map(|start| lines.iter().find(|(_, it)| it.starts_with(start)).expect(start).0);
+    assert!(child.wait().unwrap().success(), "{line}");
+    let [uploaded, begins, ends, packed] = STEP_MARKERS
+        .map(|start| lines.iter().find(|(_, it)| it.starts_with(start)).expect(start).0);
     let done = now();
     [uploaded, begins, ends, packed, drained.unwrap_or(done), done]
 }

@@ -3,16 +3,16 @@
 use baton_tests::lab::Lab;
 
 use crate::median;
-use crate::servers::{self, seconds};
+use crate::servers::{self, time_seconds};
 
 const FILE_BYTES: u32 = 4096;
 const CHANGED: u32 = 100;
 
 /// Time limit for one deployment, in seconds.
-const PATIENCE: u32 = 900;
+const DEPLOY_TIMEOUT_SECS: u32 = 900;
 
 #[derive(clap::Args)]
-pub struct Options {
+pub struct FilesOptions {
     /// Number of files.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=500_000))]
     files: u32,
@@ -32,14 +32,14 @@ enum Tool {
 }
 
 /// Result of one deployment. Times are in seconds.
-struct Measured {
-    shown: f64,
+struct Measurement {
+    in_service: f64,
     done: f64,
     /// Whether the command has said that the rollout was blocked or paused.
-    was_held_up: bool,
+    was_delayed: bool,
 }
 
-pub fn compare(options: &Options, runs: u32, alone: bool) {
+pub fn compare(options: &FilesOptions, runs: u32, alone: bool) {
     println!(
         "| tool | first copy | update, until in service | until the command ends | blocked or paused | most memory in MiB: seed, receiver |\n|{}",
         " --- |".repeat(6)
@@ -62,10 +62,10 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
             .map(|it| format!("{:.0}", servers::peak_mib(it)));
         println!(
             "| {tool:?} | {:.1} | {:.1} | {:.1} | {} of {} | {} |",
-            all[0].shown,
-            median(counted.iter().map(|it| it.shown)),
+            all[0].in_service,
+            median(counted.iter().map(|it| it.in_service)),
             median(counted.iter().map(|it| it.done)),
-            all.iter().filter(|it| it.was_held_up).count(),
+            all.iter().filter(|it| it.was_delayed).count(),
             all.len(),
             Vec::from_iter(memory).join(", "),
         );
@@ -88,7 +88,7 @@ impl Tool {
         }
     }
 
-    fn deploy(self, lab: &Lab, version: &str) -> Measured {
+    fn deploy(self, lab: &Lab, version: &str) -> Measurement {
         let command = match self {
             Self::Baton => format!("baton deploy ./build -g web --version {version}"),
             Self::Rsync => format!(
@@ -96,21 +96,22 @@ impl Tool {
             ),
         };
         let shows = format!(
-            "timeout {PATIENCE} bash -c 'until read -r shown </srv/site/VERSION && [ $shown = {version} ]; do sleep 0.05; done' 2>/dev/null"
+            "timeout {DEPLOY_TIMEOUT_SECS} bash -c 'until read -r shown </srv/site/VERSION && [ $shown = {version} ]; do sleep 0.05; done' 2>/dev/null"
         );
         std::thread::scope(|scope| {
-            let shown = scope.spawn(|| seconds(|| drop(lab["web2"].output(&shows))));
-            let mut said = String::new();
-            let done = seconds(|| said = lab["web1"].output(&format!("{{ {command}; }} 2>&1")));
+            let shown = scope.spawn(|| time_seconds(|| drop(lab["web2"].output(&shows))));
+            let mut output = String::new();
+            let done =
+                time_seconds(|| output = lab["web1"].output(&format!("{{ {command}; }} 2>&1")));
             let shown = shown.join().unwrap();
             eprintln!(
                 "{version} with {self:?}: in service after {shown:.1} s, done after {done:.1} s"
             );
-            let was_held_up = ["blocked", "paused"].iter().any(|word| said.contains(word));
+            let was_held_up = ["blocked", "paused"].iter().any(|word| output.contains(word));
             if was_held_up {
-                eprintln!("{said}");
+                eprintln!("{output}");
             }
-            Measured { shown, done, was_held_up }
+            Measurement { in_service: shown, done, was_delayed: was_held_up }
         })
     }
 }

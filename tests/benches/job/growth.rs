@@ -3,20 +3,20 @@
 use clap::ValueEnum;
 
 use crate::median;
-use crate::servers::{self, seconds};
+use crate::servers::{self, time_seconds};
 
 /// Multiple of the usual amount that is compared with it.
 const FACTOR: u32 = 10;
 
 #[derive(clap::Args)]
-pub struct Options {
+pub struct GrowthOptions {
     /// Measure only these.
     #[arg(value_enum)]
-    amounts: Vec<Amount>,
+    amounts: Vec<Dimension>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Amount {
+enum Dimension {
     /// The first deployment of 10,000 files of 4 KiB.
     Files,
     /// The first deployment of 64 files of 1 MiB.
@@ -28,7 +28,7 @@ enum Amount {
 }
 
 /// Work of one run.
-struct Work {
+struct Workload {
     /// Number and size of the files.
     files: (u32, u32),
     groups: u32,
@@ -36,30 +36,30 @@ struct Work {
 }
 
 /// Seconds of all deployments, and the most memory that the seed and the receiver have had, in MiB.
-type Measured = [f64; 3];
+type Measurement = [f64; 3];
 
-impl Amount {
-    fn work(self, factor: u32) -> Work {
-        let least = Work { files: (1, 4096), groups: 1, deployments: 1 };
+impl Dimension {
+    fn workload(self, factor: u32) -> Workload {
+        let least = Workload { files: (1, 4096), groups: 1, deployments: 1 };
         match self {
-            Self::Files => Work { files: (10_000 * factor, 4096), ..least },
-            Self::Bytes => Work { files: (64 * factor, 1 << 20), ..least },
-            Self::Groups => Work { groups: 3 * factor, ..least },
-            Self::History => Work { deployments: 30 * factor, ..least },
+            Self::Files => Workload { files: (10_000 * factor, 4096), ..least },
+            Self::Bytes => Workload { files: (64 * factor, 1 << 20), ..least },
+            Self::Groups => Workload { groups: 3 * factor, ..least },
+            Self::History => Workload { deployments: 30 * factor, ..least },
         }
     }
 }
 
-pub fn compare(options: &Options, runs: u32) {
+pub fn compare(options: &GrowthOptions, runs: u32) {
     println!(
         "| amount | seconds | MiB of the seed | MiB of the receiver |\n|{}",
         " --- |".repeat(4)
     );
     let amounts =
-        if options.amounts.is_empty() { Amount::value_variants() } else { &options.amounts };
+        if options.amounts.is_empty() { Dimension::value_variants() } else { &options.amounts };
     for amount in amounts {
         let [usual, large] = [1, FACTOR]
-            .map(|factor| Vec::from_iter((0..runs).map(|_| measure(&amount.work(factor)))));
+            .map(|factor| Vec::from_iter((0..runs).map(|_| measure(&amount.workload(factor)))));
         let cell = |at: usize| {
             let [usual, large] = [&usual, &large].map(|all| median(all.iter().map(|it| it[at])));
             format!("{usual:.1} to {large:.1}: × {:.1}", large / usual)
@@ -68,14 +68,17 @@ pub fn compare(options: &Options, runs: u32) {
     }
 }
 
-fn measure(work: &Work) -> Measured {
+fn measure(work: &Workload) -> Measurement {
     let lab = servers::start(&["web1", "web2"]);
     let (seed, receiver) = (&lab["web1"], &lab["web2"]);
     let groups = Vec::from_iter(
-        (0..work.groups).map(|it| if it == 0 { "web".to_owned() } else { format!("web{it}") }),
+        (0..work.groups)
+            .map(|index| if index == 0 { "web".to_owned() } else { format!("web{index}") }),
     );
-    let others =
-        groups.iter().skip(1).map(|it| format!("[groups.{it}]\ndirectory = '/srv/{it}'\n"));
+    let others = groups
+        .iter()
+        .skip(1)
+        .map(|group| format!("[groups.{group}]\ndirectory = '/srv/{group}'\n"));
     let settings = format!("directory = '/srv/web'\n{}", String::from_iter(others));
     seed.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
     servers::form_mesh(&lab, &[receiver], &settings, "--min-healthy 0s --allow-unproven");
@@ -88,7 +91,7 @@ fn measure(work: &Work) -> Measured {
         for group in &groups {
             let command =
                 format!("baton deploy ./build -g {group} --service {group} --version v{number}");
-            took += seconds(|| drop(seed.output(&command)));
+            took += time_seconds(|| drop(seed.output(&command)));
             receiver.output(&format!("grep -qx v{number} /srv/{group}/VERSION"));
         }
     }

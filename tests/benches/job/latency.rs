@@ -10,10 +10,10 @@ use crate::{median, quantile};
 const FILES: (u32, u32) = (4096, 64 << 10);
 
 /// Interval at which requests are due.
-const EVERY: Duration = Duration::from_millis(4);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Time for which the idle server is measured.
-const IDLE: Duration = Duration::from_secs(3);
+const IDLE_DURATION: Duration = Duration::from_secs(3);
 
 pub fn measure(runs: u32) {
     let lab = servers::start(&["web1", "web2"]);
@@ -29,7 +29,7 @@ pub fn measure(runs: u32) {
     let service = (receiver.address, PORT).into();
     let pairs = Vec::from_iter((1..=runs).map(|number| {
         servers::build(&lab, number, FILES, FILES.0);
-        let idle = p99_during(service, || std::thread::sleep(IDLE));
+        let idle = p99_during(service, || std::thread::sleep(IDLE_DURATION));
         let has_it = format!("grep -qx v{number} /var/lib/baton/releases/shop/*/tree/VERSION");
         let busy = p99_during(service, || {
             seed.output(&format!("baton release seed ./build --version v{number}"));
@@ -54,7 +54,7 @@ fn p99_during(service: SocketAddr, work: impl FnOnce() + Send) -> f64 {
         while !work.is_finished() {
             get(service, "/").unwrap();
             times.push(1000.0 * due.elapsed().as_secs_f64());
-            due += EVERY;
+            due += REQUEST_INTERVAL;
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
         }
         quantile(times, 0.99)

@@ -17,7 +17,7 @@ use clap::{Parser, Subcommand};
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    work: Work,
+    work: Benchmark,
     /// Number of runs. The median of each figure is printed.
     #[arg(long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..100))]
     runs: u32,
@@ -30,27 +30,27 @@ struct Arguments {
 }
 
 #[derive(Subcommand)]
-enum Work {
+enum Benchmark {
     /// A changed line of a project on a laptop, step by step, beside rsync and ssh.
-    Daily(daily::Options),
+    Daily(daily::DailyOptions),
     /// A rolling deployment behind HAProxy and under load, beside Ansible.
-    Rolling(rolling::Options),
+    Rolling(rolling::RollingOptions),
     /// An update of many small files until they are in service, beside rsync.
-    Files(files::Options),
+    Files(files::FilesOptions),
     /// The latency of a service while its server receives a release.
     Latency,
     /// Time and memory for ten times the files, bytes, groups or deployments.
-    Growth(growth::Options),
+    Growth(growth::GrowthOptions),
 }
 
 fn main() {
     let Arguments { work, runs, alone, .. } = Arguments::parse();
     match work {
-        Work::Daily(options) => daily::compare(&options, runs, alone),
-        Work::Rolling(options) => rolling::compare(&options, runs, alone),
-        Work::Files(options) => files::compare(&options, runs, alone),
-        Work::Growth(options) => growth::compare(&options, runs),
-        Work::Latency => latency::measure(runs),
+        Benchmark::Daily(options) => daily::compare(&options, runs, alone),
+        Benchmark::Rolling(options) => rolling::compare(&options, runs, alone),
+        Benchmark::Files(options) => files::compare(&options, runs, alone),
+        Benchmark::Growth(options) => growth::compare(&options, runs),
+        Benchmark::Latency => latency::measure(runs),
     }
 }
 

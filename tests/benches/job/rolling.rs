@@ -2,15 +2,15 @@
 
 use std::process::Command;
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::binaries::testd_binary;
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 use baton_tests::ports::free_port;
-use baton_tests::programs::service;
 use baton_users::load::{LoadGenerator, LoadRequest};
 
 use crate::median;
-use crate::servers::{self, PORT, SERVICE, get, seconds};
-use crate::steps::{STATISTICS, Timeline};
+use crate::servers::{self, PORT, SERVICE, get, time_seconds};
+use crate::steps::{DeployTimeline, STATISTICS};
 
 const SERVERS: usize = 10;
 
@@ -32,7 +32,7 @@ const UNIT: &str =
     "[Service]\nWorkingDirectory=/srv/current\nExecStart=/usr/local/bin/testd 8000 --in-lab\n";
 
 #[derive(clap::Args)]
-pub struct Options {
+pub struct RollingOptions {
     /// Seconds for which each server must be ready before the next one goes. baton's default is 10, and 2 in a rollback.
     #[arg(long, default_value_t = 2)]
     min_healthy: u32,
@@ -47,9 +47,9 @@ enum Tool {
     Ansible,
 }
 
-pub fn compare(options: &Options, runs: u32, alone: bool) {
-    let start = median((0..3).map(|_| own_start()));
-    let own = start + f64::from(options.min_healthy);
+pub fn compare(options: &RollingOptions, runs: u32, alone: bool) {
+    let start = median((0..3).map(|_| bare_start_seconds()));
+    let step_floor = start + f64::from(options.min_healthy);
     println!("The service starts in {start:.2} s, and min_healthy is {} s.\n", options.min_healthy);
     println!(
         "| tool | whole job | until the first server leaves | step | of which restart | step beyond start and min_healthy \
@@ -61,25 +61,25 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
         let lab = servers::start(&Vec::from_iter(names.iter().map(String::as_str).chain(["lb1"])));
         servers::build(&lab, 0, FILES, CHANGED);
         tool.prepare(&lab, options);
-        let front = (lab["lb1"].address, 80).into();
-        wait("the balancer serves", || get(front, "/").ok());
+        let frontend = (lab["lb1"].address, 80).into();
+        wait("the balancer serves", || get(frontend, "/").ok());
         let load =
-            LoadGenerator::start(REQUESTS_PER_SECOND, move |_| Ok(LoadRequest::get(front, "/")));
+            LoadGenerator::start(REQUESTS_PER_SECOND, move |_| Ok(LoadRequest::get(frontend, "/")));
         let timelines = Vec::from_iter((1..=runs).map(|number| {
             servers::build(&lab, number, FILES, CHANGED);
             let version = format!("v{number}");
             let deploy = || drop(lab["web1"].output(&tool.command(&version, options)));
-            Timeline::of(&lab, &version, deploy)
+            DeployTimeline::record(&lab, &version, deploy)
         }));
         let served = load.finish();
         let step = median(timelines.iter().map(|it| it.step(CAP)));
         println!(
             "| {tool:?} | {:.1} | {:.1} | {step:.2} | {:.2} | {:.2} | {:.1} | {} of {} |",
             median(timelines.iter().map(|it| it.done)),
-            median(timelines.iter().map(Timeline::before_first)),
-            median(timelines.iter().map(Timeline::restart)),
-            step - own,
-            median(timelines.iter().map(Timeline::after_last)),
+            median(timelines.iter().map(DeployTimeline::before_first)),
+            median(timelines.iter().map(DeployTimeline::restart)),
+            step - step_floor,
+            median(timelines.iter().map(DeployTimeline::after_last)),
             served.failed,
             served.requests,
         );
@@ -88,7 +88,7 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
 
 impl Tool {
     /// Brings the first version into service.
-    fn prepare(self, lab: &Lab, options: &Options) {
+    fn prepare(self, lab: &Lab, options: &RollingOptions) {
         let (first, balancer) = (&lab["web1"], &lab["lb1"]);
         let webs = Vec::from_iter(lab.servers().iter().filter(|it| it.name != balancer.name));
         balancer.put_file("/root/statistics", STATISTICS);
@@ -107,7 +107,7 @@ impl Tool {
         }
     }
 
-    fn command(self, version: &str, Options { min_healthy, .. }: &Options) -> String {
+    fn command(self, version: &str, RollingOptions { min_healthy, .. }: &RollingOptions) -> String {
         match self {
             Self::Baton => format!("baton deploy ./build -g web --version {version}"),
             Self::Ansible => format!(
@@ -117,7 +117,7 @@ impl Tool {
     }
 }
 
-fn prepare_ansible(lab: &Lab, webs: &[&Server]) {
+fn prepare_ansible(lab: &Lab, webs: &[&LabServer]) {
     let (first, balancer) = (&lab["web1"], &lab["lb1"]);
     lab.allow_ssh("web1");
     let (mut hosts, mut backend) = (String::from("lb1\n[web]\n"), String::new());
@@ -139,10 +139,10 @@ fn prepare_ansible(lab: &Lab, webs: &[&Server]) {
 }
 
 /// Returns the seconds that the service needs to start, without any tool. Its requests end at once, so its drain takes no time.
-fn own_start() -> f64 {
+fn bare_start_seconds() -> f64 {
     let port = free_port();
-    let mut child = Command::new(service()).arg(port.to_string()).spawn().unwrap();
-    let took = seconds(|| {
+    let mut child = Command::new(testd_binary()).arg(port.to_string()).spawn().unwrap();
+    let took = time_seconds(|| {
         while get(([127, 0, 0, 1], port).into(), "/ready").is_err() {
             assert!(child.try_wait().unwrap().is_none(), "the service has ended");
             std::thread::sleep(std::time::Duration::from_millis(2));

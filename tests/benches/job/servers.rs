@@ -4,9 +4,9 @@ use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::binaries::testd_binary;
+use baton_tests::lab::{Lab, LabImage, LabServer};
 use baton_tests::mesh::wait;
-use baton_tests::programs::service;
 use serde_json::Value;
 
 /// Port of the service.
@@ -32,18 +32,20 @@ for number in range(0, count, step):
 "#;
 
 /// Time limit for each step of a request.
-const WITHIN: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts servers that have the program of the service.
 pub fn start(names: &[&str]) -> Lab {
-    let lab = Lab::try_start(System::Benchmarks, names.iter().copied()).unwrap();
-    lab.servers().iter().for_each(|it| it.copy_file(service(), "/usr/local/bin/testd"));
+    let lab = Lab::try_start(LabImage::Benchmarks, names.iter().copied()).unwrap();
+    lab.servers()
+        .iter()
+        .for_each(|server| server.copy_file(testd_binary(), "/usr/local/bin/testd"));
     lab["web1"].put_file("/root/write-files", WRITE_FILES);
     lab
 }
 
 /// Forms a mesh in which `members` are the group `web`, with these settings in their `node.toml`.
-pub fn form_mesh(lab: &Lab, members: &[&Server], settings: &str, policy: &str) {
+pub fn form_mesh(lab: &Lab, members: &[&LabServer], settings: &str, policy: &str) {
     lab.install_baton();
     for server in members {
         server.put_file("/etc/baton/node.toml", format!("[groups.web]\n{settings}\n"));
@@ -65,26 +67,26 @@ pub fn build(lab: &Lab, version: u32, (count, bytes): (u32, u32), changed: u32) 
 }
 
 /// Returns the most resident memory that the daemon of a server has had.
-pub fn peak_mib(server: &Server) -> f64 {
+pub fn peak_mib(server: &LabServer) -> f64 {
     let peak = "awk '/VmHWM/ { print $2 / 1024 }' /proc/$(systemctl show -P MainPID baton)/status";
     server.output(peak).trim().parse().unwrap()
 }
 
 /// Returns the body of an answer with status 200.
 pub fn get(to: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&to, WITHIN)?;
-    stream.set_read_timeout(Some(WITHIN))?;
+    let mut stream = TcpStream::connect_timeout(&to, IO_TIMEOUT)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    match answer.split_once("\r\n\r\n") {
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
-        _ => Err(io::Error::other(answer)),
+        _ => Err(io::Error::other(response)),
     }
 }
 
 /// Returns the seconds that some work takes.
-pub fn seconds(work: impl FnOnce()) -> f64 {
+pub fn time_seconds(work: impl FnOnce()) -> f64 {
     let begun = Instant::now();
     work();
     begun.elapsed().as_secs_f64()

@@ -14,25 +14,25 @@ pub const STATISTICS: &str = "listen statistics\n bind :8404\n stats enable\n st
 pub const STATISTICS_PORT: u16 = 8404;
 
 /// Pause between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Moments of a deployment, in seconds since its command.
-pub struct Timeline {
+pub struct DeployTimeline {
     /// Times at which HAProxy stopped sending to a server, the earliest first.
-    left: Vec<f64>,
+    drained: Vec<f64>,
     /// Times at which a server first answered with the new version, the earliest first.
     ready: Vec<f64>,
     pub done: f64,
 }
 
-impl Timeline {
+impl DeployTimeline {
     /// Watches the servers while `deploy` brings them to `version`.
-    pub fn of(lab: &Lab, version: &str, deploy: impl FnOnce() + Send) -> Self {
+    pub fn record(lab: &Lab, version: &str, deploy: impl FnOnce() + Send) -> Self {
         let (begun, mut left, mut ready) = (Instant::now(), BTreeMap::new(), BTreeMap::new());
         std::thread::scope(|scope| {
             let deployment = scope.spawn(deploy);
             while !deployment.is_finished() {
-                for name in unused((lab["lb1"].address, STATISTICS_PORT).into()) {
+                for name in drained_servers((lab["lb1"].address, STATISTICS_PORT).into()) {
                     left.entry(name).or_insert(begun.elapsed().as_secs_f64());
                 }
                 for name in left.keys() {
@@ -41,7 +41,7 @@ impl Timeline {
                         ready.insert(name.clone(), begun.elapsed().as_secs_f64());
                     }
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
         });
         assert_eq!(ready.len(), lab.servers().len() - 1, "servers that were drained and updated");
@@ -50,22 +50,22 @@ impl Timeline {
             times.sort_by(f64::total_cmp);
             times
         });
-        Self { left, ready, done: begun.elapsed().as_secs_f64() }
+        Self { drained: left, ready, done: begun.elapsed().as_secs_f64() }
     }
 
     /// Returns the time until the first server leaves the balancer.
     pub fn before_first(&self) -> f64 {
-        self.left[0]
+        self.drained[0]
     }
 
     /// Returns the usual time from a server's leaving to its answer with the new version.
     pub fn restart(&self) -> f64 {
-        median(self.left.iter().zip(&self.ready).map(|(left, ready)| ready - left))
+        median(self.drained.iter().zip(&self.ready).map(|(left, ready)| ready - left))
     }
 
     /// Returns the mean time from a server's leaving to that of its successor under the `cap`. The first server goes alone.
     pub fn step(&self, cap: usize) -> f64 {
-        let pairs = self.left.iter().zip(&self.left[cap..]).skip(1);
+        let pairs = self.drained.iter().zip(&self.drained[cap..]).skip(1);
         let steps = Vec::from_iter(pairs.map(|(left, next)| next - left));
         steps.iter().sum::<f64>() / steps.len() as f64
     }
@@ -77,7 +77,7 @@ impl Timeline {
 }
 
 /// Returns the servers of the backend `web` to which HAProxy sends no new users.
-pub fn unused(statistics: SocketAddr) -> Vec<String> {
+pub fn drained_servers(statistics: SocketAddr) -> Vec<String> {
     let table = get(statistics, "/;csv").unwrap();
     let server = |line: &str| {
         // The columns are those of the management guide, section 9.1.

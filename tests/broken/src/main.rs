@@ -22,7 +22,10 @@ const MUTANTS: [Mutant; 6] = [
 ];
 
 fn main() -> ExitCode {
-    match (named("BATON_MUTANT", &MUTANTS), named("BATON_FAILPOINT", &Failpoint::ALL)) {
+    match (
+        variant_from_env("BATON_MUTANT", &MUTANTS),
+        variant_from_env("BATON_FAILPOINT", &Failpoint::ALL),
+    ) {
         (Ok(mutant), Ok(failpoint)) => {
             mutant.into_iter().for_each(set_everywhere);
             match failpoint {
@@ -35,15 +38,15 @@ fn main() -> ExitCode {
             }
             baton::main()
         }
-        (Err(why), _) | (_, Err(why)) => {
-            eprintln!("{why}");
+        (Err(reason), _) | (_, Err(reason)) => {
+            eprintln!("{reason}");
             ExitCode::from(2)
         }
     }
 }
 
 /// Returns the member of `all` that the environment names, if any.
-fn named<T: Copy + Debug>(variable: &str, all: &[T]) -> Result<Option<T>, String> {
+fn variant_from_env<T: Copy + Debug>(variable: &str, all: &[T]) -> Result<Option<T>, String> {
     let Ok(name) = std::env::var(variable) else { return Ok(None) };
     let found = all.iter().find(|it| format!("{it:?}") == name);
     found.copied().map(Some).ok_or_else(|| format!("{variable}: nothing is called {name}"))

@@ -21,13 +21,13 @@ impl Downtime {
 }
 
 /// Returns all ports in the log, and their downtimes.
-fn read(log: &str) -> Result<(Vec<u16>, Vec<Downtime>), String> {
+fn parse_log(log: &str) -> Result<(Vec<u16>, Vec<Downtime>), String> {
     let (mut ports, mut ended) = (Vec::new(), Vec::new());
     let mut open: BTreeMap<u16, u64> = BTreeMap::new();
     for line in log.lines() {
         let bad = || format!("no line of a prober's log: {line:?}");
-        let words: Vec<_> = line.split_whitespace().collect();
-        let [at, port, state] = words[..] else { return Err(bad()) };
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let [at, port, state] = fields[..] else { return Err(bad()) };
         let (at, port) = (at.parse().map_err(|_| bad())?, port.parse().map_err(|_| bad())?);
         if !ports.contains(&port) {
             ports.push(port);
@@ -49,21 +49,21 @@ fn read(log: &str) -> Result<(Vec<u16>, Vec<Downtime>), String> {
 }
 
 /// Returns the most ports down at once. The maximum is reached where one of the downtimes begins.
-fn most_down(downtimes: &[Downtime]) -> usize {
+fn max_down(downtimes: &[Downtime]) -> usize {
     let at_once = |moment| downtimes.iter().filter(|it| it.covers(moment)).count();
     downtimes.iter().map(|it| at_once(it.from)).max().unwrap_or(0)
 }
 
-fn tell(log: &str) -> Result<(), String> {
-    let (ports, downtimes) = read(log)?;
+fn print_report(log: &str) -> Result<(), String> {
+    let (ports, downtimes) = parse_log(log)?;
     for port in ports {
         let of_port: Vec<_> = downtimes.iter().filter(|it| it.port == port).collect();
-        let lasted = |it: &&Downtime| it.until.map(|until| until - it.from);
+        let lasted = |downtime: &&Downtime| downtime.until.map(|until| until - downtime.from);
         let total = of_port.iter().filter_map(lasted).sum::<u64>() / 1000;
         let back = if of_port.iter().any(|it| it.until.is_none()) { ", and is still" } else { "" };
         println!("{port}: down {} times, {total} ms in all{back}", of_port.len());
     }
-    println!("most down at once: {}", most_down(&downtimes));
+    println!("most down at once: {}", max_down(&downtimes));
     Ok(())
 }
 
@@ -73,10 +73,10 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let read = std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"));
-    match read.and_then(|log| tell(&log)) {
+    match read.and_then(|log| print_report(&log)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("downtime: {why}");
+        Err(reason) => {
+            eprintln!("downtime: {reason}");
             ExitCode::FAILURE
         }
     }
@@ -87,11 +87,11 @@ mod tests {
     use super::*;
 
     fn most(log: &str) -> usize {
-        most_down(&read(log).unwrap().1)
+        max_down(&parse_log(log).unwrap().1)
     }
 
     #[test]
-    fn downtimes_that_meet_are_counted_together() {
+    fn overlapping_downtimes_are_counted_together() {
         assert_eq!(most("0 1 up\n0 2 up\n5 1 down\n9 1 up\n9 2 down\n12 2 up\n"), 1);
         assert_eq!(most("5 1 down\n8 2 down\n9 1 up\n12 2 up\n"), 2);
         assert_eq!(most("5 1 down\n100 2 down\n101 3 down\n102 3 up\n"), 3, "1 never came back");
@@ -99,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_log_is_an_error() {
-        assert!(read("5 1 sideways\n").is_err());
-        assert!(read("five 1 up\n").is_err());
-        assert!(read("5 1\n").is_err());
+    fn malformed_log_is_an_error() {
+        assert!(parse_log("5 1 sideways\n").is_err());
+        assert!(parse_log("five 1 up\n").is_err());
+        assert!(parse_log("5 1\n").is_err());
     }
 }

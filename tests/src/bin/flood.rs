@@ -15,5 +15,5 @@ struct Arguments {
 
 fn main() {
     let seconds = Arguments::parse().seconds;
-    println!("{}", baton_tests::flood::withstand(Duration::from_secs(seconds)));
+    println!("{}", baton_tests::flood::assert_withstands_flood(Duration::from_secs(seconds)));
 }

@@ -7,8 +7,8 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use baton_tests::mesh::{Mesh, Plan};
-use baton_tests::upkeep::{Held, processor_time};
+use baton_tests::mesh::{MeshOptions, TestMesh};
+use baton_tests::resource_usage::{ResourceUsage, cpu_time};
 use clap::Parser;
 
 const RESIDENT_KIB_MAX: u64 = 22 * 1024;
@@ -16,7 +16,7 @@ const CORE_SHARE_MAX: f64 = 0.005;
 const LEADER_CORE_SHARE_MAX: f64 = 0.008;
 
 /// Pause between the first rollout and the measurement.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE_DELAY: Duration = Duration::from_secs(20);
 
 /// Measure the daemons of an idle mesh.
 #[derive(Debug, Parser)]
@@ -31,32 +31,34 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let plan = Plan { nodes: arguments.nodes, max_unavailable: "2", ..Plan::default() };
-    let mesh = Mesh::start_as(plan);
-    mesh.deploy_as("v1", "calm");
-    std::thread::sleep(SETTLE);
+    let plan =
+        MeshOptions { nodes: arguments.nodes, max_unavailable: "2", ..MeshOptions::default() };
+    let mesh = TestMesh::start_with(plan);
+    mesh.deploy_with_mode("v1", "calm");
+    std::thread::sleep(SETTLE_DELAY);
     let leader = mesh.leader();
-    let pids: Vec<_> =
-        (0..plan.nodes).map(|at| mesh.daemon(at).as_raw_nonzero().get().unsigned_abs()).collect();
-    let used = || pids.iter().map(|pid| processor_time(*pid).unwrap()).collect::<Vec<_>>();
+    let pids: Vec<_> = (0..plan.nodes)
+        .map(|index| mesh.daemon_pid(index).as_raw_nonzero().get().unsigned_abs())
+        .collect();
+    let used = || pids.iter().map(|pid| cpu_time(*pid).unwrap()).collect::<Vec<_>>();
     let (begun, before) = (Instant::now(), used());
     std::thread::sleep(Duration::from_secs(arguments.seconds));
     let (after, lasted) = (used(), begun.elapsed());
-    let mut good = true;
-    for (at, pid) in pids.iter().enumerate() {
-        let held = Held::by(*pid).unwrap();
-        let share = (after[at] - before[at]).as_secs_f64() / lasted.as_secs_f64();
-        let role = if at == leader { ", leads" } else { "" };
+    let mut passed = true;
+    for (index, pid) in pids.iter().enumerate() {
+        let usage = ResourceUsage::of_process(*pid).unwrap();
+        let share = (after[index] - before[index]).as_secs_f64() / lasted.as_secs_f64();
+        let role = if index == leader { ", leads" } else { "" };
         println!(
             "{}: {:.1} MiB of its own, {:.1} MiB of the binary and its libraries, {:.2} % of a core, {} descriptors{role}",
-            mesh.nodes[at].name,
-            held.own_kib as f64 / 1024.0,
-            (held.resident_kib - held.own_kib) as f64 / 1024.0,
+            mesh.nodes[index].name,
+            usage.own_kib as f64 / 1024.0,
+            (usage.resident_kib - usage.own_kib) as f64 / 1024.0,
             share * 100.0,
-            held.descriptors
+            usage.descriptors
         );
-        let share_max = if at == leader { LEADER_CORE_SHARE_MAX } else { CORE_SHARE_MAX };
-        good &= held.resident_kib <= RESIDENT_KIB_MAX && share <= share_max;
+        let share_max = if index == leader { LEADER_CORE_SHARE_MAX } else { CORE_SHARE_MAX };
+        passed &= usage.resident_kib <= RESIDENT_KIB_MAX && share <= share_max;
     }
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

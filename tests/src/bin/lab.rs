@@ -5,7 +5,7 @@
 use std::io::IsTerminal as _;
 use std::os::unix::process::CommandExt as _;
 
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 use clap::Parser;
 
 /// Debian servers on this machine, to try baton on.
@@ -51,18 +51,18 @@ enum Command {
 }
 
 fn main() -> Result<(), String> {
-    let kept = Lab::kept();
-    let none = "no server runs: cargo run --bin lab -- up web1 web2 lb1";
+    let existing = Lab::find_kept();
+    let no_lab = "no server runs: cargo run --bin lab -- up web1 web2 lb1";
     match Command::parse() {
-        Command::Up { names, applications: false } => up(kept, System::Usual, &names),
-        Command::Up { names, applications: true } => up(kept, System::Applications, &names),
-        Command::Shell { name, command } => shell(&kept.ok_or(none)?, &name, &command),
+        Command::Up { names, applications: false } => up(existing, LabImage::Standard, &names),
+        Command::Up { names, applications: true } => up(existing, LabImage::Applications, &names),
+        Command::Shell { name, command } => shell(&existing.ok_or(no_lab)?, &name, &command),
         Command::Prepare { applications, journeys } => {
             let systems = [
-                (System::Usual, true),
-                (System::Applications, applications),
-                (System::Bare, journeys),
-                (System::Surroundings, journeys),
+                (LabImage::Standard, true),
+                (LabImage::Applications, applications),
+                (LabImage::Bare, journeys),
+                (LabImage::SupportHost, journeys),
             ];
             systems
                 .into_iter()
@@ -70,25 +70,25 @@ fn main() -> Result<(), String> {
                 .try_for_each(|(system, _)| Lab::prepare(system))
         }
         Command::List => {
-            list(&kept.ok_or(none)?);
+            list(&existing.ok_or(no_lab)?);
             Ok(())
         }
         Command::Install => {
-            kept.ok_or(none)?.install_baton();
+            existing.ok_or(no_lab)?.install_baton();
             Ok(())
         }
         Command::Cut { name } => {
-            let lab = kept.ok_or(none)?;
+            let lab = existing.ok_or(no_lab)?;
             lab.get(&name).ok_or(format!("no server is called {name}"))?.cut_power();
             Ok(())
         }
-        Command::Down => kept.ok_or(none)?.remove(),
+        Command::Down => existing.ok_or(no_lab)?.remove(),
     }
 }
 
-fn up(kept: Option<Lab>, system: System, names: &[String]) -> Result<(), String> {
+fn up(existing: Option<Lab>, system: LabImage, names: &[String]) -> Result<(), String> {
     let names = names.iter().map(String::as_str);
-    let lab = match kept {
+    let lab = match existing {
         None => Lab::try_start(system, names)?,
         Some(mut lab) => {
             let (old, new): (Vec<_>, Vec<_>) = names.partition(|name| lab.get(name).is_some());

@@ -12,17 +12,17 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use baton_tests::mesh::{Mesh, wait};
+use baton_tests::binaries::run;
+use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::ports::free_port;
-use baton_tests::programs::run;
-use baton_tests::upkeep::processor_time;
+use baton_tests::resource_usage::cpu_time;
 use clap::Parser;
 use serde_json::Value;
 
 const CORE_SHARE_MAX: f64 = 0.1;
 
 /// Nodes that join at the same time.
-const BATCH: usize = 25;
+const JOIN_BATCH_SIZE: usize = 25;
 
 /// Priority of the daemons that cannot be reached.
 const NICENESS: i32 = 19;
@@ -43,28 +43,28 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let Arguments { nodes, running, seconds } = Arguments::parse();
-    let (mut mesh, ports) = (Mesh::start(7, "1"), [0; 7].map(|_| free_port()));
+    let (mut mesh, ports) = (TestMesh::start(7, "1"), [0; 7].map(|_| free_port()));
     ports.iter().enumerate().for_each(|(at, port)| {
         mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'\nweb_sign_in = false"))
     });
-    mesh.deploy_as("v1", "calm");
+    mesh.deploy_with_mode("v1", "calm");
     // Later daemons inherit this priority. As their equals, the voters would miss heartbeats at each batch, and elect without end.
     rustix::process::setpriority_process(None, NICENESS).unwrap();
     while mesh.nodes.len() < ports.len() + nodes - running {
         let before = mesh.nodes.len();
-        grow(&mut mesh, (before + BATCH).min(ports.len() + nodes - running));
-        (before..mesh.nodes.len()).for_each(|at| mesh.kill(at));
+        grow(&mut mesh, (before + JOIN_BATCH_SIZE).min(ports.len() + nodes - running));
+        (before..mesh.nodes.len()).for_each(|at| mesh.kill_daemon(at));
     }
     grow(&mut mesh, nodes);
     mesh.ports().into_iter().for_each(|port| _ = request(port, "/flap").lines().count());
     let leader = mesh.leader();
-    let mut is_good = true;
+    let mut passed = true;
     for (role, at) in [("leader", leader), ("other node", (leader + 1) % ports.len())] {
-        let pid = mesh.daemon(at).as_raw_nonzero().get().unsigned_abs();
-        let length = Duration::from_secs(seconds);
-        let without = share(pid, || std::thread::sleep(length));
+        let pid = mesh.daemon_pid(at).as_raw_nonzero().get().unsigned_abs();
+        let duration = Duration::from_secs(seconds);
+        let without = core_share(pid, || std::thread::sleep(duration));
         let mut changed = 0;
-        let with = share(pid, || changed = watch(ports[at], length));
+        let with = core_share(pid, || changed = count_row_changes(ports[at], duration));
         let silent = mesh.json(leader, "status").unwrap()["silent"].as_array().map(Vec::len);
         println!(
             "{role}: {:.1} % of a core with the page open, {:.1} % without; the page showed {} changes a second; silent: {silent:?}",
@@ -78,12 +78,12 @@ fn main() -> ExitCode {
             scaled * 100.0,
             CORE_SHARE_MAX * 100.0
         );
-        is_good &= scaled < CORE_SHARE_MAX;
+        passed &= scaled < CORE_SHARE_MAX;
     }
-    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn grow(mesh: &mut Mesh, nodes: usize) {
+fn grow(mesh: &mut TestMesh, nodes: usize) {
     let (releases, closed) = (mesh.data_dir(0).join("releases"), free_port());
     let hide = |dir: &Path| {
         let config = std::fs::read_to_string(dir.join("baton.toml")).unwrap();
@@ -93,12 +93,13 @@ fn grow(mesh: &mut Mesh, nodes: usize) {
         )
         .unwrap();
         // A node gets chunks only from its neighbors.
-        run(Command::new("cp").arg("-a").arg(&releases).arg(dir)).code(0);
+        run(Command::new("cp").arg("-a").arg(&releases).arg(dir)).assert_code(0);
     };
     while mesh.nodes.len() < nodes {
         let mut serving = mesh.nodes.len() as u64;
         mesh.renew_token(0, &[]);
-        (0..BATCH.min(nodes - mesh.nodes.len())).for_each(|_| _ = mesh.grow_with(hide));
+        (0..JOIN_BATCH_SIZE.min(nodes - mesh.nodes.len()))
+            .for_each(|_| _ = mesh.add_node_with(hide));
         while serving < mesh.nodes.len() as u64 {
             serving = wait("a further server serves", || {
                 std::thread::sleep(Duration::from_secs(1));
@@ -117,15 +118,15 @@ fn request(port: u16, path: &str) -> BufReader<TcpStream> {
 }
 
 /// Returns the share of a core that a process uses during `work`.
-fn share(pid: u32, work: impl FnOnce()) -> f64 {
-    let (begun, before) = (Instant::now(), processor_time(pid).unwrap());
+fn core_share(pid: u32, work: impl FnOnce()) -> f64 {
+    let (begun, before) = (Instant::now(), cpu_time(pid).unwrap());
     work();
-    (processor_time(pid).unwrap() - before).as_secs_f64() / begun.elapsed().as_secs_f64()
+    (cpu_time(pid).unwrap() - before).as_secs_f64() / begun.elapsed().as_secs_f64()
 }
 
 /// Reads the updates of the group's page, which is the largest. Returns how often a row of its table of servers has changed.
-fn watch(port: u16, length: Duration) -> u64 {
-    let (until, mut before, mut changed) = (Instant::now() + length, Vec::new(), 0);
+fn count_row_changes(port: u16, duration: Duration) -> u64 {
+    let (until, mut before, mut changed) = (Instant::now() + duration, Vec::new(), 0);
     for line in
         request(port, "/live?page=/groups/web").lines().take_while(|_| Instant::now() < until)
     {

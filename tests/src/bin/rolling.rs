@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use baton_tests::haproxy;
-use baton_tests::mesh::Plan;
-use baton_tests::trial::Trial;
+use baton_tests::load_test::LoadTest;
+use baton_tests::mesh::MeshOptions;
 use clap::Parser;
 
 /// Time limit for a switch of blue-green, in either direction.
-const SWITCH_WITHIN: Duration = Duration::from_secs(5);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Run rollouts behind HAProxy, under load.
 #[derive(Debug, Parser)]
@@ -47,45 +47,46 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let Some(program) = haproxy::find() else { return ExitCode::FAILURE };
     let cap = arguments.cap.to_string();
-    let plan = Plan {
+    let plan = MeshOptions {
         nodes: arguments.nodes,
         max_unavailable: &cap,
         canary: arguments.canary,
         side_by_side: arguments.side_by_side || arguments.blue_green,
-        ..Plan::default()
+        ..MeshOptions::default()
     };
-    let mut trial = Trial::start(&program, plan);
+    let mut trial = LoadTest::start(&program, plan);
     println!(
         "{} nodes behind HAProxy, cap {cap}, {} requests a second",
         plan.nodes, arguments.rate
     );
     if let Some(share) = arguments.canary {
-        let shares = trial.first_stage("canary", share, arguments.requests.try_into().unwrap());
+        let shares =
+            trial.measure_first_stage("canary", share, arguments.requests.try_into().unwrap());
         println!("{shares}");
-        if !shares.held() {
+        if !shares.passed() {
             return ExitCode::FAILURE;
         }
         trial.promote();
     }
-    let front = trial.balancer.haproxy.front;
-    let mut broken = 0;
+    let front = trial.balancer.haproxy.frontend_port;
+    let mut failed = 0;
     for time in 1..=arguments.times {
         let version = format!("v{}", time + 1);
         let mut switches = Vec::new();
-        let judged = trial.under_load(arguments.rate, arguments.requests, |mesh| {
+        let report = trial.under_load(arguments.rate, arguments.requests, |mesh| {
             match arguments.blue_green {
                 true => switches.extend(mesh.switch_and_back(front, &version)),
                 false => mesh.deploy(&version),
             }
         });
-        println!("{time}: {judged}");
+        println!("{time}: {report}");
         switches.iter().for_each(|took| println!("   a switch took {took:.1?}"));
-        let mut found = judged.broken(arguments.cap);
-        let slow = switches.iter().filter(|took| **took > SWITCH_WITHIN);
-        found.extend(slow.map(|_| format!("a switch took more than {SWITCH_WITHIN:?}")));
-        found.iter().for_each(|found| println!("NOT HELD: {found}"));
-        broken += usize::from(!found.is_empty());
+        let mut violations = report.violations(arguments.cap);
+        let slow = switches.iter().filter(|took| **took > SWITCH_TIMEOUT);
+        violations.extend(slow.map(|_| format!("a switch took more than {SWITCH_TIMEOUT:?}")));
+        violations.iter().for_each(|found| println!("NOT HELD: {found}"));
+        failed += usize::from(!violations.is_empty());
     }
-    println!("{} of {} rollouts held", arguments.times - broken, arguments.times);
-    if broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    println!("{} of {} rollouts held", arguments.times - failed, arguments.times);
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

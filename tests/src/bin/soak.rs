@@ -5,9 +5,9 @@
 
 use std::process::ExitCode;
 
+use baton_tests::faults::SoakFault;
 use baton_tests::haproxy;
-use baton_tests::mischief::Deed;
-use baton_tests::soak::{Settings, run};
+use baton_tests::soak::{SoakOptions, run};
 use clap::{Parser, ValueEnum};
 
 /// Run rollouts under load, with a random fault in each.
@@ -30,7 +30,7 @@ struct Arguments {
     rate: u32,
     /// Fault for every rollout, instead of a random one.
     #[arg(long, value_enum)]
-    deed: Option<Deed>,
+    deed: Option<SoakFault>,
     /// Format of the summary.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
@@ -50,19 +50,19 @@ fn main() -> ExitCode {
         now.as_secs()
     });
     eprintln!("seed {seed}, {} nodes, cap {}", arguments.nodes, arguments.cap);
-    let settings = Settings {
+    let settings = SoakOptions {
         haproxy: &program,
         rollouts: arguments.rollouts,
         nodes: arguments.nodes,
         cap: arguments.cap,
         per_second: arguments.rate,
         seed,
-        deed: arguments.deed,
+        fault: arguments.deed,
     };
     let summary = run(settings, |line| eprintln!("{line}"));
     match arguments.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&summary).unwrap()),
         Output::Text => println!("{summary:#?}"),
     }
-    if summary.held() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if summary.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

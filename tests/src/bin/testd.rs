@@ -17,19 +17,20 @@ use tokio::net::TcpSocket;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Time that `/slow` takes: long for a request, short for a drain.
-const SLOW: Duration = Duration::from_millis(200);
+const SLOW_RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// Duration of a start. Without it, a whole restart can fit between two probes of a prober.
-const STARTS_IN: Duration = Duration::from_millis(200);
+const START_DELAY: Duration = Duration::from_millis(200);
 
 /// Duration of a slow start. Balancers notice that the service is down.
-const STARTS_SLOWLY_IN: Duration = Duration::from_secs(1);
+const SLOW_START_DELAY: Duration = Duration::from_secs(1);
 
-static FLAPS: AtomicBool = AtomicBool::new(false);
+static IS_FLAPPING: AtomicBool = AtomicBool::new(false);
 
 /// Returns whether the service is not ready now. Its port spreads the services over time.
 fn is_in_flap(port: u16) -> bool {
-    FLAPS.load(Relaxed) && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 16 < 8
+    IS_FLAPPING.load(Relaxed)
+        && (UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(port / 2)) % 16 < 8
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -41,7 +42,7 @@ async fn main() {
         eprintln!("KeyError: DB_URL");
         std::process::exit(1);
     }
-    tokio::time::sleep(if mode == "slow" { STARTS_SLOWLY_IN } else { STARTS_IN }).await;
+    tokio::time::sleep(if mode == "slow" { SLOW_START_DELAY } else { START_DELAY }).await;
     let ready = match mode.as_str() {
         "unready" => (StatusCode::SERVICE_UNAVAILABLE, "no database".to_owned()),
         _ => (StatusCode::OK, version),
@@ -51,7 +52,7 @@ async fn main() {
         _ => StatusCode::OK,
     };
     let is_mute = mode == "mute";
-    let slow = async || tokio::time::sleep(SLOW).await;
+    let slow = async || tokio::time::sleep(SLOW_RESPONSE_DELAY).await;
     let app = Router::new()
         .route(
             "/",
@@ -71,11 +72,11 @@ async fn main() {
                 }
             }),
         )
-        .route("/flap", get(async || FLAPS.store(true, Relaxed)))
+        .route("/flap", get(async || IS_FLAPPING.store(true, Relaxed)))
         .route("/pid", get(async || std::process::id().to_string()))
         .route("/slow", get(slow))
         .route("/echo", post(async |body: Bytes| body));
-    let mut ended = signal(SignalKind::terminate()).unwrap();
+    let mut sigterm = signal(SignalKind::terminate()).unwrap();
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
     // Outside of a lab, every loopback address reaches the service, and no other.
@@ -85,14 +86,14 @@ async fn main() {
     socket.bind((Ipv4Addr::UNSPECIFIED, port).into()).unwrap();
     let listener = socket.listen(1024).unwrap();
     if mode == "leak" {
-        leak();
+        exhaust_descriptors();
     }
-    let end = async move { ended.recv().await.unwrap_or_default() };
+    let end = async move { sigterm.recv().await.unwrap_or_default() };
     axum::serve(listener, app).with_graceful_shutdown(end).await.unwrap();
 }
 
 /// Opens files until no descriptor is left, so that the service accepts no more connections.
-fn leak() {
+fn exhaust_descriptors() {
     let few = Rlimit { current: Some(256), maximum: Some(256) };
     setrlimit(Resource::Nofile, few).unwrap();
     let open = || std::fs::File::open("/dev/null").map(std::mem::forget);

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::{Answer, Request};
+use super::{Request, Response};
 
 /// Answers a request of git about one of the bare repositories below `root`.
-pub(super) fn answer(root: &Path, request: &Request) -> Answer {
+pub(super) fn handle(root: &Path, request: &Request) -> Response {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let mut git = Command::new("git");
     git.arg("http-backend").env("GIT_PROJECT_ROOT", root).env("GIT_HTTP_EXPORT_ALL", "1");

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-use crate::lab::Server;
+use crate::binaries::{baton, run};
+use crate::lab::LabServer;
 use crate::mesh::wait;
-use crate::programs::{baton, run};
-use crate::tls_front::TlsFront;
+use crate::tls_proxy::TlsProxy;
 
 const HOST: &str = "api.github.com";
 
@@ -26,7 +26,7 @@ const HOST: &str = "api.github.com";
 pub const ENTERPRISE: &str = "github.example.org";
 
 /// Time after which a stalled request is answered after all.
-const STALLS_FOR: Duration = Duration::from_secs(300);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Token that the API asks for, until it expires.
 pub const TOKEN: &str = "secret-token";
@@ -41,25 +41,25 @@ const RENAMED: &str = "/api/v3/repositories/1296269/";
 const PUBLIC_REPOSITORY: &str = "/repos/acme/shop/";
 
 /// Running stand-in. It remembers the states that are reported to it, and fails each second report.
-pub struct Github {
+pub struct FakeGithub {
     /// Address of the API, as IP and port.
     pub address: String,
     state: Arc<Mutex<State>>,
-    front: Option<TlsFront>,
+    tls_proxy: Option<TlsProxy>,
 }
 
 #[derive(Default)]
 struct State {
-    looks: usize,
+    reads: usize,
     reports: usize,
     reported: Vec<(String, Value)>,
     releases: Vec<Release>,
     /// Contents of all assets. The index is the id.
     files: Vec<Vec<u8>>,
     /// Address of the second host.
-    downloads: String,
+    download_address: String,
     /// Headers of all requests to the second host.
-    downloaded: Vec<String>,
+    download_requests: Vec<String>,
     /// Token that has replaced the first one.
     token: Option<String>,
     is_renamed: bool,
@@ -94,39 +94,40 @@ struct Request {
 }
 
 /// Answer to a request: its status with further headers, and its body.
-type Answer = (String, Vec<u8>);
+type Response = (String, Vec<u8>);
 
-impl Github {
+impl FakeGithub {
     /// Starts both hosts.
     pub fn start() -> Self {
         Self::start_on([127, 0, 0, 1].into(), [127, 0, 0, 2].into())
     }
 
     /// Starts both hosts as github.com for a server of a lab.
-    pub fn start_for(server: &Server) -> Self {
+    pub fn start_for(server: &LabServer) -> Self {
         // Connecting sends nothing. It selects the address of this machine in the network of the lab.
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect((server.address, 1)).unwrap();
         let address = socket.local_addr().unwrap().ip();
-        let mut this = Self::start_on(address, address);
-        let front = this.front.insert(TlsFront::start(HOST, (address, 443).into(), &this.address));
+        let mut github = Self::start_on(address, address);
+        let front =
+            github.tls_proxy.insert(TlsProxy::start(HOST, (address, 443).into(), &github.address));
         server.put_file("/tmp/github.crt", std::fs::read_to_string(front.certificate()).unwrap());
         server.output(&format!("cat /tmp/github.crt >>/etc/ssl/certs/ca-certificates.crt && echo {address} {HOST} >>/etc/hosts"));
-        this
+        github
     }
 
     fn start_on(api: IpAddr, downloads: IpAddr) -> Self {
         let state = Arc::new(Mutex::new(State::default()));
-        let downloads = serve(downloads, &state, State::download);
-        state.lock().unwrap().downloads = downloads;
-        let address = serve(api, &state, State::answer);
-        Self { address, state, front: None }
+        let downloads = serve(downloads, &state, State::handle_download);
+        state.lock().unwrap().download_address = downloads;
+        let address = serve(api, &state, State::handle_api);
+        Self { address, state, tls_proxy: None }
     }
 
     /// Returns a script in place of `baton` that reaches this stand-in as api.github.com, through a proxy.
     pub fn baton_script(&mut self) -> String {
         let front =
-            self.front.insert(TlsFront::start(HOST, ([127, 0, 0, 1], 0).into(), &self.address));
+            self.tls_proxy.insert(TlsProxy::start(HOST, ([127, 0, 0, 1], 0).into(), &self.address));
         let (port, certificate) = (front.port, front.certificate());
         format!(
             "#!/bin/sh\nunset HTTPS_PROXY NO_PROXY CURL_CA_BUNDLE\nhttps_proxy=http://127.0.0.1:{port} no_proxy=127.0.0.0/8 SSL_CERT_FILE={} exec {} \"$@\"\n",
@@ -137,11 +138,11 @@ impl Github {
 
     /// Serves the bare repositories in a directory as private ones of [`ENTERPRISE`]. Returns the variables with which git and baton
     /// reach that host.
-    pub fn host(&mut self, repositories: &Path) -> [(&'static str, String); 5] {
+    pub fn host_repositories(&mut self, repositories: &Path) -> [(&'static str, String); 5] {
         self.state.lock().unwrap().repositories = repositories.to_owned();
-        let front = TlsFront::start(ENTERPRISE, ([127, 0, 0, 1], 0).into(), &self.address);
+        let front = TlsProxy::start(ENTERPRISE, ([127, 0, 0, 1], 0).into(), &self.address);
         let (port, certificate) = (front.port, front.certificate().display().to_string());
-        self.front = Some(front);
+        self.tls_proxy = Some(front);
         [
             ("https_proxy", format!("http://127.0.0.1:{port}")),
             ("no_proxy", "127.0.0.0/8".to_owned()),
@@ -167,11 +168,11 @@ impl Github {
     }
 
     /// Returns the number of requests that have met the rate limit.
-    pub fn limited(&self) -> usize {
+    pub fn rate_limited_count(&self) -> usize {
         self.state.lock().unwrap().limited
     }
 
-    /// Leaves the next request with this text in its body without an answer, until [`Github::resume`].
+    /// Leaves the next request with this text in its body without an answer, until [`FakeGithub::resume`].
     pub fn stall(&self, text: &'static str) {
         self.state.lock().unwrap().stall = Stall::Planned(text);
     }
@@ -187,7 +188,7 @@ impl Github {
     }
 
     /// Waits until the last state of a commit is reported, and returns it with its description.
-    pub fn state(&self, commit: &str) -> (String, String) {
+    pub fn wait_for_final_status(&self, commit: &str) -> (String, String) {
         let path = format!("{REPOSITORY}statuses/{commit}");
         wait("GitHub is told of the end", || {
             let reported = &self.state.lock().unwrap().reported;
@@ -198,8 +199,8 @@ impl Github {
     }
 
     /// Returns the number of requests to the API that only read.
-    pub fn looks(&self) -> usize {
-        self.state.lock().unwrap().looks
+    pub fn read_count(&self) -> usize {
+        self.state.lock().unwrap().reads
     }
 
     /// Returns the number of deployments that were reported.
@@ -222,7 +223,7 @@ impl Github {
 
     /// Attaches a file to the latest release.
     pub fn attach(&self, file: &Path) {
-        let sum = run(Command::new("sha256sum").arg(file)).code(0).stdout;
+        let sum = run(Command::new("sha256sum").arg(file)).assert_code(0).stdout;
         let content = std::fs::read(file).unwrap();
         let state = &mut *self.state.lock().unwrap();
         let asset = json!({
@@ -237,13 +238,13 @@ impl Github {
     }
 
     /// Replaces the content of the last asset, but not its checksum.
-    pub fn replace(&self, file: &Path) {
+    pub fn replace_last_asset(&self, file: &Path) {
         *self.state.lock().unwrap().files.last_mut().unwrap() = std::fs::read(file).unwrap();
     }
 
     /// Returns the headers of all requests to the second host.
-    pub fn downloaded(&self) -> Vec<String> {
-        self.state.lock().unwrap().downloaded.clone()
+    pub fn download_requests(&self) -> Vec<String> {
+        self.state.lock().unwrap().download_requests.clone()
     }
 }
 
@@ -251,7 +252,7 @@ impl Github {
 fn serve(
     address: IpAddr,
     state: &Arc<Mutex<State>>,
-    answer: fn(&mut State, &Request) -> Answer,
+    handler: fn(&mut State, &Request) -> Response,
 ) -> String {
     let listener = TcpListener::bind((address, 0)).unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -262,7 +263,7 @@ fn serve(
             std::thread::spawn(move || {
                 let Some(request) = Request::read(&stream) else { return };
                 stall_if_planned(&state, &request);
-                let (head, body) = answer(&mut state.lock().unwrap(), &request);
+                let (head, body) = handler(&mut state.lock().unwrap(), &request);
                 let _ = send(&stream, &head, &body);
             });
         }
@@ -280,12 +281,12 @@ fn stall_if_planned(state: &Mutex<State>, request: &Request) {
         *stall = Stall::Holding;
     }
     let begun = Instant::now();
-    while state.lock().unwrap().stall == Stall::Holding && begun.elapsed() < STALLS_FOR {
+    while state.lock().unwrap().stall == Stall::Holding && begun.elapsed() < STALL_TIMEOUT {
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn refusal(status: &str, body: &Value) -> Answer {
+fn error_response(status: &str, body: &Value) -> Response {
     (status.to_owned(), body.to_string().into_bytes())
 }
 
@@ -315,21 +316,21 @@ impl Request {
         self.head.split(' ').next().unwrap_or_default()
     }
 
-    fn header(&self, wanted: &str) -> Option<&str> {
+    fn header(&self, header_name: &str) -> Option<&str> {
         let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
-        fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+        fields.find(|(name, _)| name.eq_ignore_ascii_case(header_name)).map(|(_, value)| value)
     }
 }
 
 impl State {
     /// Answers a request to the API.
-    fn answer(&mut self, request: &Request) -> Answer {
+    fn handle_api(&mut self, request: &Request) -> Response {
         let (token, login) =
             (self.token.as_deref().unwrap_or(TOKEN), request.header("authorization"));
         if request.path.contains(".git/") {
             let user = BASE64.encode(format!("x-access-token:{token}").as_bytes());
             return match login == Some(&format!("Basic {user}")) {
-                true => git::answer(&self.repositories, request),
+                true => git::handle(&self.repositories, request),
                 false => (
                     "401 Unauthorized\r\nwww-authenticate: Basic realm=\"GitHub\"".to_owned(),
                     Vec::new(),
@@ -339,17 +340,20 @@ impl State {
         let public = request.path.strip_prefix(PUBLIC_REPOSITORY);
         match login {
             Some(login) if login != format!("Bearer {token}") => {
-                return refusal("401 Unauthorized", &json!({ "message": "Bad credentials" }));
+                return error_response(
+                    "401 Unauthorized",
+                    &json!({ "message": "Bad credentials" }),
+                );
             }
             None if public.is_none() => {
-                return refusal("404 Not Found", &json!({ "message": "Not Found" }));
+                return error_response("404 Not Found", &json!({ "message": "Not Found" }));
             }
             _ => {}
         }
         if self.limit.is_some_and(|end| Instant::now() < end) {
             self.limited += 1;
             let message = "You have exceeded a secondary rate limit. Please wait a few minutes before you try again.";
-            return refusal(
+            return error_response(
                 "403 Forbidden\r\nx-ratelimit-remaining: 4321",
                 &json!({ "message": message }),
             );
@@ -361,12 +365,12 @@ impl State {
         }
         let path = public.or(old).or(request.path.strip_prefix(RENAMED)).unwrap_or_default();
         if is_post {
-            return self.receive(path, request);
+            return self.handle_report(path, request);
         }
-        self.looks += 1;
+        self.reads += 1;
         if let Some(id) = path.strip_prefix("releases/assets/") {
             assert!(request.head.contains("application/octet-stream"), "{}", request.head);
-            let downloads = &self.downloads;
+            let downloads = &self.download_address;
             return (format!("302 Found\r\nlocation: http://{downloads}/{id}"), Vec::new());
         }
         match self.describe(path) {
@@ -376,7 +380,7 @@ impl State {
     }
 
     fn describe(&self, path: &str) -> Option<Value> {
-        let release = |it: &Release| json!({ "tag_name": it.tag, "assets": it.assets });
+        let release = |entry: &Release| json!({ "tag_name": entry.tag, "assets": entry.assets });
         let of_tag = |tag: &str| self.releases.iter().find(|release| release.tag == tag);
         if path == "releases/latest" {
             return self.releases.last().map(release);
@@ -389,10 +393,10 @@ impl State {
         }
         let tag = path.strip_prefix("commits/tags%2F")?.split('?').next()?;
         let author = json!({ "name": "Ann" });
-        of_tag(tag).map(|it| json!({ "sha": it.commit, "commit": { "author": author } }))
+        of_tag(tag).map(|tagged| json!({ "sha": tagged.commit, "commit": { "author": author } }))
     }
 
-    fn receive(&mut self, path: &str, request: &Request) -> Answer {
+    fn handle_report(&mut self, path: &str, request: &Request) -> Response {
         self.reports += 1;
         if self.reports % 2 == 1 {
             return ("502 Bad Gateway".to_owned(), b"{}".to_vec());
@@ -409,17 +413,17 @@ impl State {
                 "description is too long (maximum is 140 characters)",
             ),
         ];
-        if let Some((_, why)) = faults.iter().find(|(is_found, _)| *is_found) {
-            let body = json!({ "message": "Validation Failed", "errors": [{ "message": why }] });
-            return refusal("422 Unprocessable Entity", &body);
+        if let Some((_, reason)) = faults.iter().find(|(is_found, _)| *is_found) {
+            let body = json!({ "message": "Validation Failed", "errors": [{ "message": reason }] });
+            return error_response("422 Unprocessable Entity", &body);
         }
         self.reported.push((format!("{REPOSITORY}{path}"), body));
         ("201 Created".to_owned(), json!({ "id": 7 }).to_string().into_bytes())
     }
 
     /// Answers a request to the second host, which first redirects to itself.
-    fn download(&mut self, request: &Request) -> Answer {
-        self.downloaded.push(request.head.clone());
+    fn handle_download(&mut self, request: &Request) -> Response {
+        self.download_requests.push(request.head.clone());
         match request.path.strip_prefix("/stored/") {
             Some(id) => ("200 OK".to_owned(), self.files[id.parse::<usize>().unwrap()].clone()),
             None => (format!("302 Found\r\nlocation: /stored{}", request.path), Vec::new()),

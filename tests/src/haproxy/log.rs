@@ -14,11 +14,11 @@ const LOG_BUFFER_BYTES: usize = 4 << 20;
 const LOG_QUIET: Duration = Duration::from_millis(500);
 
 /// Maximum number of log lines that are kept of failed requests.
-const FAILED_KEPT: usize = 20;
+const FAILURES_MAX: usize = 20;
 
 /// Summary of the log.
 #[derive(Clone, Debug, Default)]
-pub struct Logged {
+pub struct LogSummary {
     /// Number of requests of clients.
     pub requests: u64,
     /// Number of requests that the balancer or a server failed, or that ended abnormally.
@@ -29,11 +29,11 @@ pub struct Logged {
     pub by_server: BTreeMap<String, u64>,
 }
 
-impl Logged {
+impl LogSummary {
     /// Counts a line of [`LOG_FORMAT`].
-    fn take(&mut self, line: &str) {
+    fn count_line(&mut self, line: &str) {
         let mut fields = line.split(' ');
-        let (Some(status), Some(ended), Some(server)) =
+        let (Some(status), Some(termination), Some(server)) =
             (fields.next(), fields.next(), fields.next())
         else {
             return;
@@ -41,9 +41,9 @@ impl Logged {
         let Ok(status) = status.parse::<i32>() else { return };
         self.requests += 1;
         *self.by_server.entry(server.to_owned()).or_default() += 1;
-        if !(100..500).contains(&status) || ended != "--" {
+        if !(100..500).contains(&status) || termination != "--" {
             self.failed += 1;
-            if self.failures.len() < FAILED_KEPT {
+            if self.failures.len() < FAILURES_MAX {
                 self.failures.push(line.to_owned());
             }
         }
@@ -57,17 +57,17 @@ pub(super) const LOG_FORMAT: &str = "%ST %ts %s %{+Q}r";
 /// Log that is read while HAProxy writes it, until this value is dropped.
 pub(super) struct Log {
     socket: UdpSocket,
-    logged: Arc<Mutex<Logged>>,
+    logged: Arc<Mutex<LogSummary>>,
 }
 
 impl Log {
     pub(super) fn open() -> Self {
         let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
         set_socket_recv_buffer_size(&socket, LOG_BUFFER_BYTES).unwrap();
-        let logged = Arc::new(Mutex::new(Logged::default()));
-        let (reader, taken) = (socket.try_clone().unwrap(), Arc::clone(&logged));
+        let summary = Arc::new(Mutex::new(LogSummary::default()));
+        let (reader, taken) = (socket.try_clone().unwrap(), Arc::clone(&summary));
         std::thread::spawn(move || read(&reader, &taken));
-        Self { socket, logged }
+        Self { socket, logged: summary }
     }
 
     /// Returns the port to which HAProxy sends the log.
@@ -76,7 +76,7 @@ impl Log {
     }
 
     /// Waits until no more lines come, and returns the summary since the last call.
-    pub(super) fn take(&self) -> Logged {
+    pub(super) fn take(&self) -> LogSummary {
         let count = || self.logged.lock().unwrap().requests;
         let mut last = count();
         loop {
@@ -97,11 +97,11 @@ impl Drop for Log {
     }
 }
 
-fn read(log: &UdpSocket, logged: &Mutex<Logged>) {
+fn read(log: &UdpSocket, summary: &Mutex<LogSummary>) {
     let mut buffer = [0; 2048];
     while let Ok((length @ 1.., _)) = log.recv_from(&mut buffer) {
         let line = String::from_utf8_lossy(&buffer[..length]);
-        logged.lock().unwrap().take(line.trim_end());
+        summary.lock().unwrap().count_line(line.trim_end());
     }
 }
 
@@ -110,19 +110,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_a_server_or_the_balancer_fails_counts() {
-        let mut logged = Logged::default();
-        logged.take("200 -- n1 \"GET /ready HTTP/1.1\"");
-        assert_eq!((logged.requests, logged.failed), (1, 0));
+    fn server_and_balancer_errors_count_as_failures() {
+        let mut summary = LogSummary::default();
+        summary.count_line("200 -- n1 \"GET /ready HTTP/1.1\"");
+        assert_eq!((summary.requests, summary.failed), (1, 0));
         for line in [
             "503 SC n2 \"GET / HTTP/1.1\"",
             "502 SH n2 \"GET / HTTP/1.1\"",
             "-1 CR <NOSRV> \"<BADREQ>\"",
             "200 SD n2 \"GET / HTTP/1.1\"",
         ] {
-            logged.take(line);
+            summary.count_line(line);
         }
-        assert_eq!((logged.requests, logged.failed, logged.failures.len()), (5, 4, 4));
-        assert_eq!(logged.by_server["n2"], 3);
+        assert_eq!((summary.requests, summary.failed, summary.failures.len()), (5, 4, 4));
+        assert_eq!(summary.by_server["n2"], 3);
     }
 }

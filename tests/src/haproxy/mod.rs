@@ -10,16 +10,16 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, setpriority_process};
 
-use crate::mesh::{Mesh, Node, wait};
+use crate::binaries::find_installed;
+use crate::mesh::{TestMesh, TestMeshNode, wait};
 use crate::ports::free_port;
-use crate::programs::installed;
 
-pub use log::Logged;
+pub use log::LogSummary;
 
 /// HAProxy process that ends when this value is dropped.
 pub struct Haproxy {
     /// Port for clients.
-    pub front: u16,
+    pub frontend_port: u16,
     /// Configuration file.
     pub config: PathBuf,
     dir: PathBuf,
@@ -33,13 +33,13 @@ const NICENESS: i32 = -15;
 
 /// Returns the path of HAProxy. Skips the calling test if it is not installed.
 pub fn find() -> Option<PathBuf> {
-    installed("haproxy")
+    find_installed("haproxy")
 }
 
 /// Returns the configuration without the backend. Each request has one try (`retries 0`, no redispatch), so that a
 /// service that stops too early causes a failed request. Idle connections of clients stay open, because closing one
 /// could collide with the next request on it. Probes, which speak HTTP/1.0, are no part of the load and are not logged.
-fn frame(front: u16, log: &log::Log, socket: &Path) -> String {
+fn base_config(front: u16, log: &log::Log, socket: &Path) -> String {
     format!(
         "global\n  maxconn 4000\n  nbthread 1\n  log 127.0.0.1:{} format raw local0\n\
          \x20 stats socket {} mode 600 level admin\n\
@@ -58,21 +58,21 @@ impl Haproxy {
     pub(crate) fn prepare(dir: PathBuf) -> Self {
         std::fs::create_dir(&dir).unwrap();
         let (front, log, config) = (free_port(), log::Log::open(), dir.join("haproxy.cfg"));
-        std::fs::write(&config, frame(front, &log, &dir.join("haproxy.sock"))).unwrap();
-        Self { front, config, dir, log, process: None }
+        std::fs::write(&config, base_config(front, &log, &dir.join("haproxy.sock"))).unwrap();
+        Self { frontend_port: front, config, dir, log, process: None }
     }
 
     /// Writes the backend by `baton lb`. Then `change` may adapt the configuration.
-    pub(crate) fn configure(&self, mesh: &Mesh, change: impl Fn(String) -> String) {
+    pub(crate) fn configure(&self, mesh: &TestMesh, change: impl Fn(String) -> String) {
         wait("every agent's port is known", || {
-            let ended = mesh.cli(0, &["lb", "haproxy", "-g", "web"]);
-            (ended.stdout.matches("agent-port").count()
-                == mesh.nodes.iter().flat_map(Node::ports).count())
+            let output = mesh.cli(0, &["lb", "haproxy", "-g", "web"]);
+            (output.stdout.matches("agent-port").count()
+                == mesh.nodes.iter().flat_map(TestMeshNode::ports).count())
             .then_some(())
         });
         let config = self.config.to_str().unwrap();
         let apply = ["lb", "haproxy", "-g", "web", "--reload", "true", "--apply", config];
-        mesh.cli(0, &apply).code(0);
+        mesh.cli(0, &apply).assert_code(0);
         let text = std::fs::read_to_string(&self.config).unwrap();
         std::fs::write(&self.config, change(text)).unwrap();
     }
@@ -98,13 +98,13 @@ impl Haproxy {
             process.wait().unwrap();
         }
         self.run(program);
-        wait("HAProxy listens", || TcpStream::connect(("127.0.0.1", self.front)).ok());
+        wait("HAProxy listens", || TcpStream::connect(("127.0.0.1", self.frontend_port)).ok());
     }
 
     /// Starts HAProxy in front of all services of a mesh with agents, and waits until it sends requests to each. No
     /// node reads it. It learns of changes sooner than with the settings of `baton lb`, so that a
-    /// [`Balancer::Unread`](crate::mesh::Balancer::Unread) mesh needs only a short delay.
-    pub fn unread(program: &Path, mesh: &Mesh) -> Self {
+    /// [`Balancer::Unmonitored`](crate::mesh::BalancerMode::Unmonitored) mesh needs only a short delay.
+    pub fn start_unmonitored(program: &Path, mesh: &TestMesh) -> Self {
         let mut haproxy = Self::prepare(mesh.dir().join("haproxy"));
         haproxy.configure(mesh, |text| {
             let often = "inter 500ms fall 2 rise 1 agent-inter 200ms";
@@ -113,12 +113,12 @@ impl Haproxy {
             changed
         });
         haproxy.run(program);
-        haproxy.wait_until_it_sends(mesh);
+        haproxy.wait_until_all_up(mesh);
         haproxy
     }
 
     /// Waits until HAProxy sends requests to every node's service.
-    pub(crate) fn wait_until_it_sends(&self, mesh: &Mesh) {
+    pub(crate) fn wait_until_all_up(&self, mesh: &TestMesh) {
         for node in &mesh.nodes {
             wait("HAProxy sends to it", || (self.state(&node.name) == "UP 100").then_some(()));
             let second = format!("{}:2", node.name);
@@ -138,13 +138,13 @@ impl Haproxy {
     }
 
     /// Returns the answer to a command on the stats socket.
-    pub fn ask(&self, command: &str) -> String {
-        let mut answer = String::new();
+    pub fn send_command(&self, command: &str) -> String {
+        let mut response = String::new();
         if let Ok(mut stream) = UnixStream::connect(self.socket()) {
             stream.write_all(format!("{command}\n").as_bytes()).unwrap();
-            stream.read_to_string(&mut answer).unwrap();
+            stream.read_to_string(&mut response).unwrap();
         }
-        answer
+        response
     }
 
     /// Returns a server's state and weight, such as `UP 100`.
@@ -152,15 +152,15 @@ impl Haproxy {
         self.columns(server, [17, 18]).join(" ")
     }
 
-    fn columns<const N: usize>(&self, server: &str, places: [usize; N]) -> [String; N] {
-        let table = self.ask("show stat web 4 -1");
+    fn columns<const N: usize>(&self, server: &str, indexes: [usize; N]) -> [String; N] {
+        let table = self.send_command("show stat web 4 -1");
         let line = table.lines().find(|line| line.split(',').nth(1) == Some(server));
         let fields: Vec<_> = line.unwrap_or_default().split(',').collect();
-        places.map(|at| fields.get(at).copied().unwrap_or_default().to_owned())
+        indexes.map(|at| fields.get(at).copied().unwrap_or_default().to_owned())
     }
 
     /// Waits until no more log lines come, and returns their summary since the last call.
-    pub fn take_logged(&self) -> Logged {
+    pub fn take_log_summary(&self) -> LogSummary {
         self.log.take()
     }
 }

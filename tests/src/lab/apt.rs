@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use super::debian::{self, System};
+use super::debian::{self, LabImage};
 use super::downloads::cached;
-use super::{Lab, Server};
-use crate::programs::run;
+use super::{Lab, LabServer};
+use crate::binaries::run;
 
 /// Fetches what a bare server would for each argument, and writes the index. `$0` is the root of such a server.
 const FETCH: &str = r#"mkdir -p lists/partial
@@ -21,8 +21,8 @@ impl Lab {
     /// Lets `host` serve a mirror, which becomes the only source of all machines. Each of `installations` has the arguments of one
     /// `apt-get install` that will work.
     #[track_caller]
-    pub fn start_apt_mirror(&self, host: &Server, installations: &[&str]) {
-        let bare = debian::root(System::Bare).unwrap();
+    pub fn start_apt_mirror(&self, host: &LabServer, installations: &[&str]) {
+        let bare = debian::root(LabImage::Bare).unwrap();
         // A system that was built anew may need newer packages.
         let built_at = bare.metadata().unwrap().modified().unwrap();
         let files = cached("apt", (&bare, built_at, installations), |directory| {
@@ -33,7 +33,7 @@ impl Lab {
                 .args(installations)
                 .env("SOURCES", sources)
                 .current_dir(directory))
-            .code(0);
+            .assert_code(0);
         });
         host.copy_files(&files, "/srv/debian");
         host.output(

@@ -1,10 +1,10 @@
 //! Certificate authority and DNS of a lab: pebble on the laptop, and the files `/etc/hosts`. No test asks a real authority.
 
 use super::laptop::LAPTOP;
-use super::{Lab, Server};
+use super::{Lab, LabServer};
 
 /// File on the laptop with the root of the certificates that pebble issues.
-pub const ROOT: &str = "/srv/pebble/root.pem";
+pub const ROOT_CERTIFICATE: &str = "/srv/pebble/root.pem";
 
 impl Lab {
     /// Starts pebble, whose certificates last for so many seconds. certbot on each server asks it, and curl on the laptop trusts it.
@@ -21,26 +21,29 @@ impl Lab {
             "cd /srv/pebble && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pebble -keyout api.key -out api.pem && \
              systemd-run --unit=pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 -E PEBBLE_AUTHZREUSE=0 pebble -config $PWD/config.json",
         );
-        laptop.wait_for(&format!("curl -sfk https://localhost:15000/roots/0 -o {ROOT} && cat {ROOT} >>/etc/ssl/certs/ca-certificates.crt"));
-        self.servers().iter().for_each(Server::use_authority);
+        laptop.wait_for(&format!("curl -sfk https://localhost:15000/roots/0 -o {ROOT_CERTIFICATE} && cat {ROOT_CERTIFICATE} >>/etc/ssl/certs/ca-certificates.crt"));
+        self.servers().iter().for_each(LabServer::use_authority);
     }
 
     /// Lets a domain lead to these servers, for all machines of the lab.
     #[track_caller]
-    pub fn lead(&self, domain: &str, to: &[&str]) {
-        self.servers().iter().filter(|it| it.is_on()).for_each(|it| self.lead_for(it, domain, to));
+    pub fn point_domain(&self, domain: &str, to: &[&str]) {
+        self.servers()
+            .iter()
+            .filter(|it| it.is_on())
+            .for_each(|it| self.point_domain_on(it, domain, to));
     }
 
-    /// Like [`Lab::lead`], for one machine. The laptop's addresses are those of the authority.
+    /// Like [`Lab::point_domain`], for one machine. The laptop's addresses are those of the authority.
     #[track_caller]
-    pub fn lead_for(&self, machine: &Server, domain: &str, to: &[&str]) {
+    pub fn point_domain_on(&self, machine: &LabServer, domain: &str, to: &[&str]) {
         let lines =
-            String::from_iter(to.iter().map(|it| format!("{} {domain}\\n", self[*it].address)));
+            String::from_iter(to.iter().map(|name| format!("{} {domain}\\n", self[*name].address)));
         machine.output(&format!("(grep -v ' {domain}$' /etc/hosts; printf '{lines}') >/etc/hosts.new && mv /etc/hosts.new /etc/hosts"));
     }
 }
 
-impl Server {
+impl LabServer {
     /// Lets certbot ask the lab's authority.
     pub fn use_authority(&self) {
         self.put_file(

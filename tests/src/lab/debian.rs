@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::slot::HOME;
+use super::slot::CACHE_DIR;
 
 /// Packages of every server, besides the essential ones.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
@@ -31,14 +31,14 @@ const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy
 const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";
 
 /// Packages of the machine that is everything else to bare servers.
-const SURROUNDINGS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-client,curl,git,python3,pebble,\
+const SUPPORT_HOST: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-client,curl,git,python3,pebble,\
                             postgresql,mariadb-server";
 
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum System {
+pub enum LabImage {
     /// Container engines, HAProxy, nginx, and small services.
-    Usual,
+    Standard,
     /// Web servers and frameworks, for the applications of the guide.
     Applications,
     /// `rpm` beside `dpkg`, needrestart, and little else.
@@ -48,7 +48,7 @@ pub enum System {
     /// Only `ssh` and `sudo`.
     Bare,
     /// The tools of a laptop, a certificate authority, PostgreSQL and MariaDB.
-    Surroundings,
+    SupportHost,
 }
 
 /// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
@@ -60,29 +60,35 @@ const DISABLED: &str = "haproxy ssh containerd docker docker.socket podman podma
                         podman-auto-update podman-auto-update.timer redis-server nginx certbot.timer keepalived";
 
 /// Returns the root directory of the system, which must not be changed. Builds the system if it is missing.
-pub(super) fn root(system: System) -> Result<PathBuf, String> {
-    let failed = |error: std::io::Error| format!("{HOME}: {error}");
-    std::fs::create_dir_all(HOME).map_err(failed)?;
+pub(super) fn root(image: LabImage) -> Result<PathBuf, String> {
+    let failed = |error: std::io::Error| format!("{CACHE_DIR}: {error}");
+    std::fs::create_dir_all(CACHE_DIR).map_err(failed)?;
     let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    std::fs::set_permissions(HOME, owner_only).map_err(failed)?;
-    let lock = File::create(Path::new(HOME).join(format!("{system:?}.lock"))).map_err(failed)?;
+    std::fs::set_permissions(CACHE_DIR, owner_only).map_err(failed)?;
+    let lock =
+        File::create(Path::new(CACHE_DIR).join(format!("{image:?}.lock"))).map_err(failed)?;
     lock.lock().map_err(failed)?;
 
     let codename = codename()?;
-    let own = RELEASES.iter().find(|(_, name, _)| *name == codename).map(|(.., own)| *own);
-    let (packages, disabled) = match system {
-        System::Usual => (format!("{PACKAGES}{}", own.unwrap_or_default()), DISABLED),
-        System::Bare => (BARE.to_owned(), "ssh"),
-        System::Surroundings => (SURROUNDINGS.to_owned(), "postgresql mariadb"),
-        System::Packaging => (PACKAGING.to_owned(), "ssh"),
-        System::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh postgresql"),
-        System::Applications => {
+    let extra_packages = RELEASES
+        .iter()
+        .find(|(_, name, _)| *name == codename)
+        .map(|(.., extra_packages)| *extra_packages);
+    let (packages, disabled) = match image {
+        LabImage::Standard => {
+            (format!("{PACKAGES}{}", extra_packages.unwrap_or_default()), DISABLED)
+        }
+        LabImage::Bare => (BARE.to_owned(), "ssh"),
+        LabImage::SupportHost => (SUPPORT_HOST.to_owned(), "postgresql mariadb"),
+        LabImage::Packaging => (PACKAGING.to_owned(), "ssh"),
+        LabImage::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh postgresql"),
+        LabImage::Applications => {
             (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10 apache2 mariadb")
         }
     };
     let mut hasher = DefaultHasher::new();
     packages.hash(&mut hasher);
-    let root = Path::new(HOME).join(format!("{codename}-{:016x}", hasher.finish()));
+    let root = Path::new(CACHE_DIR).join(format!("{codename}-{:016x}", hasher.finish()));
     if !root.exists() {
         let unfinished = root.with_extension("unfinished");
         let _ = std::fs::remove_dir_all(&unfinished);
@@ -118,10 +124,11 @@ fn build(codename: &str, packages: &str, disabled: &str, root: &Path) -> Result<
 
 /// Returns the code name of the servers' release: the one that `BATON_LAB_DEBIAN` names, or else the host's.
 pub(super) fn codename() -> Result<String, String> {
-    let Ok(wanted) = std::env::var("BATON_LAB_DEBIAN") else { return codename_of_host() };
+    let Ok(requested) = std::env::var("BATON_LAB_DEBIAN") else { return codename_of_host() };
     let known =
-        RELEASES.iter().find(|(number, name, _)| [*number, *name].contains(&wanted.as_str()));
-    let known = known.ok_or(format!("BATON_LAB_DEBIAN is {wanted:?}, and must be 11, 12 or 13"))?;
+        RELEASES.iter().find(|(number, name, _)| [*number, *name].contains(&requested.as_str()));
+    let known =
+        known.ok_or(format!("BATON_LAB_DEBIAN is {requested:?}, and must be 11, 12 or 13"))?;
     Ok(known.1.to_owned())
 }
 

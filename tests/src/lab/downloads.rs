@@ -5,11 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Server;
-use super::slot::HOME;
-use crate::programs::run;
+use super::LabServer;
+use super::slot::CACHE_DIR;
+use crate::binaries::run;
 
-impl Server {
+impl LabServer {
     /// Puts the files that a script fetches or builds into a directory. The script runs once, in an empty directory of this host.
     #[track_caller]
     pub fn fetch(&self, script: &str, to: &str) {
@@ -17,7 +17,8 @@ impl Server {
             let work = tempfile::tempdir().unwrap();
             let script =
                 format!(r#"mkdir files && cd files && {script} && tar -cf "$0/files.tar" ."#);
-            run(Command::new("sh").args(["-c", &script]).arg(directory).current_dir(&work)).code(0);
+            run(Command::new("sh").args(["-c", &script]).arg(directory).current_dir(&work))
+                .assert_code(0);
         });
         self.copy_file(&archive.join("files.tar"), "/root/files.tar");
         self.output(&format!("mkdir -p {to} && tar -C {to} -xf files.tar && chmod -R a+rX {to}"));
@@ -28,7 +29,7 @@ impl Server {
 pub(super) fn cached(kind: &str, key: impl Hash, fetch: impl FnOnce(&Path)) -> PathBuf {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
-    let directory = Path::new(HOME).join(format!("{kind}-{:016x}", hasher.finish()));
+    let directory = Path::new(CACHE_DIR).join(format!("{kind}-{:016x}", hasher.finish()));
     let lock = File::create(directory.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     if !directory.exists() {

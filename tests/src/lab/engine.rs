@@ -1,13 +1,13 @@
 //! Container engines on the servers of a lab, and an image with the web server of BusyBox.
 
-use super::Server;
+use super::LabServer;
 
 /// Image whose last layer has the files of the service.
 const DOCKERFILE: &str =
     "FROM scratch\nWORKDIR /www\nCMD [\"./serve\"]\nCOPY bin /bin\nCOPY www /www\n";
 
 /// Programs in the image. The first process of a container gets only the signals that it handles.
-const PROGRAMS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 3] = [
     ("serve", "trap exit TERM; httpd -f -p ${PORT:-80} & wait"),
     ("jobs", JOBS),
     (
@@ -21,7 +21,7 @@ const PROGRAMS: [(&str, &str); 3] = [
 const JOBS: &str = "v=$(cat VERSION); [ $v != xx ] || { echo no queue; sleep 1; exit 1; }
 trap 'echo quit $v >>$LOG; exit' QUIT; echo start $v >>$LOG; while :; do sleep 0.2; done";
 
-impl Server {
+impl LabServer {
     /// Sets up `docker` or `podman`. Without a bridge, containers need the network of the server.
     #[track_caller]
     pub fn start_engine(&self, engine: &str, has_bridge: bool) {
@@ -32,7 +32,7 @@ impl Server {
             );
             let storage = "[storage]\ndriver = 'overlay'\nrunroot = '/run/containers/storage'\ngraphroot = '/var/lib/containers/storage'\n";
             self.put_file("/etc/containers/storage.conf", storage);
-            self.shell("rm -rf /etc/cni/net.d/*").code(0);
+            self.shell("rm -rf /etc/cni/net.d/*").assert_code(0);
             return;
         }
         let network = if has_bridge { "" } else { r#", "iptables": false, "bridge": "none""# };
@@ -45,7 +45,7 @@ impl Server {
             "/etc/systemd/system/docker.service.d/lab.conf",
             "[Unit]\nStartLimitIntervalSec=0\n",
         );
-        self.shell("systemctl daemon-reload && systemctl start docker").code(0);
+        self.shell("systemctl daemon-reload && systemctl start docker").assert_code(0);
     }
 
     /// Lets an engine that has no images yet copy whole layers, as it does on a disk that cannot hold an overlay.
@@ -62,14 +62,14 @@ impl Server {
     pub fn put_image_sources(&self, version: &str) {
         self.put_file("/root/shop/Dockerfile", DOCKERFILE);
         self.put_file("/root/shop/www/VERSION", version);
-        for (name, script) in PROGRAMS {
+        for (name, script) in SCRIPTS {
             self.put_file(&format!("/root/shop/www/{name}"), format!("#!/bin/sh\n{script}\n"));
         }
         let links = "for name in sh httpd sleep cat ls; do ln -sf busybox bin/$name; done";
         self.shell(&format!(
             "cd shop && chmod -R +x www && mkdir -p bin && cp -p /bin/busybox bin && {links}"
         ))
-        .code(0);
+        .assert_code(0);
     }
 
     /// Builds the image `shop:VERSION`.
@@ -77,6 +77,6 @@ impl Server {
     pub fn build_image(&self, engine: &str, version: &str) {
         self.put_image_sources(version);
         self.shell(&format!("{engine} build --quiet --network host --tag shop:{version} shop"))
-            .code(0);
+            .assert_code(0);
     }
 }

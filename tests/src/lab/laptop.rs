@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{Lab, Server};
+use super::{Lab, LabServer};
+use crate::binaries::{ExitOutput, run};
 use crate::package::uncompressed_package;
-use crate::programs::{Ended, run};
 
 /// Name of the laptop in a lab, and in the guide.
 pub const LAPTOP: &str = "laptop";
@@ -16,12 +16,17 @@ pub const PROJECT: &str = "/home/ann/shop";
 impl Lab {
     /// Installs baton on the laptop alone, and lets its user log in to all other machines, whose host keys she knows.
     #[track_caller]
-    pub fn set_up_laptop(&self, package: &Path) -> &Server {
+    pub fn set_up_laptop(&self, package: &Path) -> &LabServer {
         let laptop = &self[LAPTOP];
         laptop.install_package(package);
         laptop.output(&format!("useradd -m -s /bin/bash ann && install -d -o ann {PROJECT}"));
-        laptop.typed("mkdir ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519").code(0);
-        self.servers().iter().filter(|it| it.name != LAPTOP).for_each(|it| self.let_laptop_in(it));
+        laptop
+            .run_as_user("mkdir ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+            .assert_code(0);
+        self.servers()
+            .iter()
+            .filter(|it| it.name != LAPTOP)
+            .for_each(|it| self.authorize_laptop(it));
         laptop.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
         laptop
     }
@@ -29,7 +34,7 @@ impl Lab {
     /// Like [`Lab::set_up_laptop`], and these servers have the package already. For `baton init` to install it takes more of a processor
     /// than the subject of most tests.
     #[track_caller]
-    pub fn set_up_laptop_and(&self, servers: &[&str]) -> &Server {
+    pub fn set_up_laptop_with_servers(&self, servers: &[&str]) -> &LabServer {
         let package = uncompressed_package();
         for server in servers.iter().map(|name| &self[*name]) {
             server.install_package(&package);
@@ -40,7 +45,7 @@ impl Lab {
 
     /// Gives a machine the login for the laptop's user, who then knows its host key.
     #[track_caller]
-    pub fn let_laptop_in(&self, server: &Server) {
+    pub fn authorize_laptop(&self, server: &LabServer) {
         let laptop = &self[LAPTOP];
         server.output("useradd -m -s /bin/bash -p '*' dev && echo 'dev ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/dev && systemctl enable --now ssh");
         server.put_file(
@@ -52,9 +57,9 @@ impl Lab {
     }
 }
 
-impl Server {
+impl LabServer {
     /// Returns the command that runs a line as the laptop's user, in the project.
-    pub fn typing(&self, line: &str) -> Command {
+    pub fn user_command(&self, line: &str) -> Command {
         let user = [
             "setpriv",
             "--reuid=ann",
@@ -73,10 +78,10 @@ impl Server {
     }
 
     /// Runs a line as the laptop's user.
-    pub fn typed(&self, line: &str) -> Ended {
-        let ended = run(&mut self.typing(line));
-        eprintln!("$ {line}\n{}{}", ended.stdout, ended.stderr);
-        ended
+    pub fn run_as_user(&self, line: &str) -> ExitOutput {
+        let output = run(&mut self.user_command(line));
+        eprintln!("$ {line}\n{}{}", output.stdout, output.stderr);
+        output
     }
 
     /// Writes a file of the project.

@@ -4,7 +4,7 @@
 //! use baton_tests::lab::Lab;
 //!
 //! let Some(lab) = Lab::start(["web1", "web2", "lb1"]) else { return };
-//! lab["web1"].shell("ping -c 1 web2").code(0);
+//! lab["web1"].shell("ping -c 1 web2").assert_code(0);
 //! lab["web1"].reboot();
 //! ```
 //!
@@ -14,11 +14,11 @@
 
 mod apt;
 pub mod authority;
+mod conda;
 mod debian;
 mod downloads;
 mod engine;
 pub mod laptop;
-mod mirror;
 mod network;
 mod server;
 mod slot;
@@ -29,12 +29,12 @@ use std::ops::Index;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
+use crate::binaries::baton;
 use crate::mesh::wait;
-use crate::programs::baton;
 use crate::skip::skip;
-pub use debian::System;
-pub use server::Server;
-use slot::Slot;
+pub use debian::LabImage;
+pub use server::LabServer;
+use slot::LabSlot;
 
 /// Last part of the first server's address.
 const FIRST_ADDRESS: u8 = 11;
@@ -43,7 +43,7 @@ const FIRST_ADDRESS: u8 = 11;
 const SERVERS_MAX: usize = 200;
 
 /// Directory of the units and scripts that the package has.
-const PACKAGED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
+const PACKAGING_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 
 /// Configuration that the package brings.
 const CONFIG: &str = include_str!("../../../packaging/node.toml");
@@ -52,8 +52,8 @@ const CONFIG: &str = include_str!("../../../packaging/node.toml");
 /// that started them is killed.
 #[derive(Debug)]
 pub struct Lab {
-    servers: Vec<Server>,
-    slot: Slot,
+    servers: Vec<LabServer>,
+    slot: LabSlot,
     debian: PathBuf,
     /// Process that removes the lab when this one ends; none if the lab is kept.
     remover: Option<Child>,
@@ -62,42 +62,44 @@ pub struct Lab {
 impl Lab {
     /// Starts servers with these names. Where that is not possible, the calling test is skipped.
     pub fn start<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<Self> {
-        Self::start_with(System::Usual, names)
+        Self::start_with(LabImage::Standard, names)
     }
 
     /// Like [`Lab::start`], with this software on the servers.
     pub fn start_with<'a>(
-        system: System,
+        system: LabImage,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Option<Self> {
-        Self::try_start(system, names).map_err(|why| skip(&format!("no lab can run: {why}"))).ok()
+        Self::try_start(system, names)
+            .map_err(|reason| skip(&format!("no lab can run: {reason}")))
+            .ok()
     }
 
     /// Starts `web1` and `web2` for a service, and `lb1` for its balancer.
-    pub fn of_three() -> Option<Self> {
+    pub fn start_three() -> Option<Self> {
         Self::start(["web1", "web2", "lb1"])
     }
 
     /// Builds the system from which servers start, unless it is there. The first start does that, too.
-    pub fn prepare(system: System) -> Result<(), String> {
+    pub fn prepare(system: LabImage) -> Result<(), String> {
         debian::root(system).map(drop)
     }
 
     /// Starts servers with these names, or says why that is not possible.
     pub fn try_start<'a>(
-        system: System,
+        system: LabImage,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("only root can start one".to_owned());
         }
         let debian = debian::root(system)?;
-        let (slot, lock) = Slot::claim()?;
+        let (slot, lock) = LabSlot::claim()?;
         let remover = slot.remover()?.stdin(Stdio::piped()).stdout(lock).spawn();
         let remover = remover.map_err(|error| format!("setsid: {error}"))?;
         let mut lab = Self { servers: Vec::new(), slot, debian, remover: Some(remover) };
 
-        server::mount_memory(&slot.directory())?;
+        server::mount_tmpfs(&slot.directory())?;
         network::create(slot)?;
         lab.add(names)?;
         Ok(lab)
@@ -111,20 +113,20 @@ impl Lab {
                 return Err(format!("{name} exists already, or the lab is full"));
             }
             let address = address(self.slot, self.servers.len());
-            self.servers.push(Server::create(self.slot, name, address, &self.debian)?);
+            self.servers.push(LabServer::create(self.slot, name, address, &self.debian)?);
         }
         self.write_hosts();
-        self.servers[old..].iter().for_each(Server::launch);
-        self.servers[old..].iter().try_for_each(Server::wait_for_boot)
+        self.servers[old..].iter().for_each(LabServer::launch);
+        self.servers[old..].iter().try_for_each(LabServer::wait_for_boot)
     }
 
     /// Lets the servers that are added from now on have this software.
-    pub fn switch_to(&mut self, system: System) -> Result<(), String> {
+    pub fn switch_to(&mut self, system: LabImage) -> Result<(), String> {
         debian::root(system).map(|root| self.debian = root)
     }
 
     fn write_hosts(&self) {
-        let line = |server: &Server| format!("{} {}\n", server.address, server.name);
+        let line = |server: &LabServer| format!("{} {}\n", server.address, server.name);
         let hosts: String = self.servers.iter().map(line).collect();
         for server in &self.servers {
             server.put_file("/etc/hosts", format!("127.0.0.1 localhost\n{hosts}"));
@@ -133,7 +135,7 @@ impl Lab {
     }
 
     /// Returns the server with this name.
-    pub fn get(&self, name: &str) -> Option<&Server> {
+    pub fn get(&self, name: &str) -> Option<&LabServer> {
         self.servers.iter().find(|server| server.name == name)
     }
 
@@ -143,7 +145,7 @@ impl Lab {
     }
 
     /// Returns all servers, in the order in which they were added.
-    pub fn servers(&self) -> &[Server] {
+    pub fn servers(&self) -> &[LabServer] {
         &self.servers
     }
 
@@ -153,18 +155,18 @@ impl Lab {
     }
 
     /// Like [`Self::install_baton`], for one server.
-    pub fn install_baton_on(server: &Server) {
+    pub fn install_baton_on(server: &LabServer) {
         server.copy_file(baton(), "/usr/bin/baton");
         let units = "/etc/systemd/system";
-        for (file, place) in [
+        for (file, target_dir) in [
             ("baton.service", units),
             ("baton-boot.service", units),
             ("await-log", "/usr/share/baton"),
         ] {
-            server.copy_file(&Path::new(PACKAGED).join(file), &format!("{place}/{file}"));
+            server.copy_file(&Path::new(PACKAGING_DIR).join(file), &format!("{target_dir}/{file}"));
         }
         server.put_file("/etc/baton/node.toml", CONFIG);
-        server.shell("systemctl daemon-reload").code(0);
+        server.shell("systemctl daemon-reload").assert_code(0);
     }
 
     /// Starts a new machine with the name and the address of one that is off.
@@ -177,11 +179,11 @@ impl Lab {
 
     /// Gives a server the address that it has not had, as DHCP would. Its name leads there from now on.
     #[track_caller]
-    pub fn readdress(&mut self, name: &str) {
-        let at = self.servers.iter().position(|it| it.name == name).expect("the server exists");
-        let new = address(self.slot, SERVERS_MAX - 1 - at);
+    pub fn change_address(&mut self, name: &str) {
+        let index = self.servers.iter().position(|it| it.name == name).expect("the server exists");
+        let new = address(self.slot, SERVERS_MAX - 1 - index);
         network::readdress(self.slot, name, new).unwrap();
-        self.servers[at].address = new;
+        self.servers[index].address = new;
         self.write_hosts();
     }
 
@@ -189,14 +191,14 @@ impl Lab {
     #[track_caller]
     pub fn form_mesh(&self) {
         let Some((founder, others)) = self.servers.split_first() else { return };
-        founder.shell("baton init acme").code(0);
+        founder.shell("baton init acme").assert_code(0);
         let token = wait("a token", || {
-            let ended = founder.shell(&format!("baton token --uses {}", others.len().max(1)));
-            (ended.code == 0).then(|| ended.stdout.trim().to_owned())
+            let output = founder.shell(&format!("baton token --uses {}", others.len().max(1)));
+            (output.code == 0).then(|| output.stdout.trim().to_owned())
         });
         for server in others {
             let role = if server.name == "lb1" { "--witness" } else { "" };
-            server.shell(&format!("echo {token} | baton join {role}")).code(0);
+            server.shell(&format!("echo {token} | baton join {role}")).assert_code(0);
         }
     }
 
@@ -204,34 +206,37 @@ impl Lab {
     #[track_caller]
     pub fn start_balancer(&self) {
         let balancer = &self["lb1"];
-        balancer.shell("systemctl enable --now haproxy").code(0);
-        balancer.shell(r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg").code(0);
-        balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
+        balancer.shell("systemctl enable --now haproxy").assert_code(0);
+        balancer.shell(r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg").assert_code(0);
+        balancer.shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").assert_code(0);
     }
 
     /// Starts the ssh servers, and lets root on `from` log in to all others, whose host keys it knows.
     #[track_caller]
     pub fn allow_ssh(&self, from: &str) {
-        let caller = &self[from];
+        let client = &self[from];
         let key = ".ssh/id_ed25519";
-        caller.shell(&format!("mkdir -p .ssh && ssh-keygen -q -t ed25519 -N '' -f {key}")).code(0);
-        let public = caller.shell(&format!("cat {key}.pub")).code(0).stdout;
+        client
+            .shell(&format!("mkdir -p .ssh && ssh-keygen -q -t ed25519 -N '' -f {key}"))
+            .assert_code(0);
+        let public = client.shell(&format!("cat {key}.pub")).assert_code(0).stdout;
         let mut known = String::new();
         for server in &self.servers {
             server.put_file("/root/.ssh/authorized_keys", &public);
-            server.shell("systemctl start ssh").code(0);
-            let host_key = server.shell("cat /etc/ssh/ssh_host_ed25519_key.pub").code(0).stdout;
+            server.shell("systemctl start ssh").assert_code(0);
+            let host_key =
+                server.shell("cat /etc/ssh/ssh_host_ed25519_key.pub").assert_code(0).stdout;
             known.push_str(&format!("{} {host_key}", server.name));
         }
-        caller.put_file("/root/.ssh/known_hosts", known);
+        client.put_file("/root/.ssh/known_hosts", known);
         // The default exchange of keys adds a post-quantum step, which the tests do not need.
-        caller.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
+        client.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
     }
 
     /// Keeps the servers when this process ends, until [`remove`](Self::remove). Each checkout of the
     /// repository can keep one lab for each value of `BATON_LAB`.
     pub fn keep(mut self) {
-        std::fs::write(self.slot.keeper(), keeper().to_str().unwrap()).unwrap();
+        std::fs::write(self.slot.owner_file(), owner().to_str().unwrap()).unwrap();
         if let Some(mut remover) = self.remover.take() {
             remover.stdin.take().unwrap().write_all(b"keep\n").unwrap();
             remover.wait().unwrap();
@@ -239,15 +244,16 @@ impl Lab {
     }
 
     /// Returns the lab that this checkout keeps.
-    pub fn kept() -> Option<Self> {
-        let slot = Slot::kept_for(&keeper())?;
+    pub fn find_kept() -> Option<Self> {
+        let slot = LabSlot::kept_for(&owner())?;
         let hosts = std::fs::read_to_string(slot.directory().join("hosts")).ok()?;
         let names = hosts.lines().filter_map(|line| line.split(' ').nth(1)).enumerate();
-        let servers = names.map(|(at, name)| Server::attach(slot, name, address(slot, at)));
+        let servers =
+            names.map(|(index, name)| LabServer::attach(slot, name, address(slot, index)));
         Some(Self {
             servers: servers.collect(),
             slot,
-            debian: debian::root(System::Usual).ok()?,
+            debian: debian::root(LabImage::Standard).ok()?,
             remover: None,
         })
     }
@@ -259,10 +265,10 @@ impl Lab {
 }
 
 impl Index<&str> for Lab {
-    type Output = Server;
+    type Output = LabServer;
 
     #[track_caller]
-    fn index(&self, name: &str) -> &Server {
+    fn index(&self, name: &str) -> &LabServer {
         self.get(name).unwrap_or_else(|| panic!("the lab has no server {name}"))
     }
 }
@@ -281,11 +287,11 @@ impl Drop for Lab {
 }
 
 /// Address of the server that was added after `others`.
-fn address(slot: Slot, others: usize) -> std::net::Ipv4Addr {
+fn address(slot: LabSlot, others: usize) -> std::net::Ipv4Addr {
     slot.address(FIRST_ADDRESS + u8::try_from(others).expect("at most SERVERS_MAX"))
 }
 
 /// Returns the owner of a kept lab: this checkout, and the name in `BATON_LAB` if it has several.
-fn keeper() -> PathBuf {
+fn owner() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(std::env::var("BATON_LAB").unwrap_or_default())
 }

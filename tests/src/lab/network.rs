@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use super::slot::Slot;
+use super::slot::LabSlot;
 
 /// Router of the servers. It leads nowhere, so that nothing leaves the lab.
 const ROUTER: u8 = 1;
@@ -12,7 +12,7 @@ const ROUTER: u8 = 1;
 pub(super) const HOST: u8 = 2;
 
 /// Makes the switch in a namespace of its own, where the host's packet filter does not interfere.
-pub(super) fn create(slot: Slot) -> Result<(), String> {
+pub(super) fn create(slot: LabSlot) -> Result<(), String> {
     let (lab, router, host) = (slot.name(), slot.address(ROUTER), slot.address(HOST));
     ip(&format!("netns add {lab}"))?;
     ip(&format!("-n {lab} link add lan type bridge"))?;
@@ -25,7 +25,7 @@ pub(super) fn create(slot: Slot) -> Result<(), String> {
 }
 
 /// Makes the network namespace of a server and connects it to the switch.
-pub(super) fn connect(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(), String> {
+pub(super) fn connect(slot: LabSlot, server: &str, address: Ipv4Addr) -> Result<(), String> {
     let lab = slot.name();
     let inside = format!("{lab}-{server}");
     ip(&format!("netns add {inside}"))?;
@@ -37,7 +37,7 @@ pub(super) fn connect(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(),
 }
 
 /// Replaces the address of a server.
-pub(super) fn readdress(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(), String> {
+pub(super) fn readdress(slot: LabSlot, server: &str, address: Ipv4Addr) -> Result<(), String> {
     let (inside, router) = (format!("{}-{server}", slot.name()), slot.address(ROUTER));
     ip(&format!("-n {inside} -4 addr flush dev eth0"))?;
     ip(&format!("-n {inside} addr add {address}/24 dev eth0"))?;
@@ -45,22 +45,22 @@ pub(super) fn readdress(slot: Slot, server: &str, address: Ipv4Addr) -> Result<(
 }
 
 /// Connects a server to the switch again.
-pub(super) fn plug(slot: Slot, server: &str) -> Result<(), String> {
+pub(super) fn plug(slot: LabSlot, server: &str) -> Result<(), String> {
     ip(&format!("-n {} link set {server} master lan", slot.name()))
 }
 
 /// Turns off a server's port of the switch until the server is started again.
-pub(super) fn silence(slot: Slot, server: &str) -> Result<(), String> {
+pub(super) fn disable_port(slot: LabSlot, server: &str) -> Result<(), String> {
     ip(&format!("-n {} link set {server} down", slot.name()))
 }
 
 /// Disconnects a server from the switch. Its own link stays up, so that it notices only silence.
-pub(super) fn unplug(slot: Slot, server: &str) -> Result<(), String> {
+pub(super) fn unplug(slot: LabSlot, server: &str) -> Result<(), String> {
     ip(&format!("-n {} link set {server} nomaster", slot.name()))
 }
 
 fn ip(arguments: &str) -> Result<(), String> {
-    let failed = |why: &dyn std::fmt::Display| format!("ip {arguments}: {why}");
+    let failed = |reason: &dyn std::fmt::Display| format!("ip {arguments}: {reason}");
     let output = Command::new("ip").args(arguments.split(' ')).output();
     let output = output.map_err(|error| failed(&error))?;
     if output.status.success() {

@@ -6,23 +6,24 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::network;
-use super::slot::{Slot, cgroups};
-use crate::programs::{Ended, run};
+use super::slot::{LabSlot, cgroup_root};
+use crate::binaries::{ExitOutput, run};
 
 /// Runs a server until it is powered off.
-const RUN: &str = include_str!("run.sh");
+const RUN_SCRIPT: &str = include_str!("run.sh");
 
 /// Enters a control group before a command starts, so that the command ends with the server.
-const ENTER: &str = r#"[ -d "$0" ] || mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@""#;
+const ENTER_CGROUP_SCRIPT: &str =
+    r#"[ -d "$0" ] || mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@""#;
 
 /// Limit for a boot. One takes 2 s on an idle machine.
-const BOOT_WITHIN: Duration = Duration::from_secs(90);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Limit for a shutdown. systemd itself kills services that do not stop within 90 s.
-const SHUTDOWN_WITHIN: Duration = Duration::from_secs(150);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Generators of systemd for disks, consoles, init scripts and the kernel's command line. They would run at each reload, and find nothing.
-const IDLE_GENERATORS: [&str; 11] = [
+const MASKED_GENERATORS: [&str; 11] = [
     "cryptsetup",
     "debug",
     "getty",
@@ -37,26 +38,26 @@ const IDLE_GENERATORS: [&str; 11] = [
 ];
 
 /// Directories of the container engines below `/var/lib`. They lie beside the disk, which is an overlay and cannot hold another one.
-const STORAGES: [&str; 2] = ["docker", "containers"];
+const ENGINE_DIRS: [&str; 2] = ["docker", "containers"];
 
 /// Size of a full disk, and the file that fills it.
 const FULL_DISK_SIZE: &str = "256M";
-const FILLING: &str = "/var/tmp/filling";
+const FILLER_FILE: &str = "/var/tmp/filling";
 
 /// Debian system with systemd and its own address.
 #[derive(Debug)]
-pub struct Server {
+pub struct LabServer {
     /// Host name, under which all servers of the lab know it.
     pub name: String,
     /// Address in the lab's network.
     pub address: Ipv4Addr,
-    slot: Slot,
+    slot: LabSlot,
 }
 
-impl Server {
+impl LabServer {
     /// Makes the disk and the network of a new server, which stays off.
     pub(super) fn create(
-        slot: Slot,
+        slot: LabSlot,
         name: &str,
         address: Ipv4Addr,
         debian: &Path,
@@ -66,21 +67,21 @@ impl Server {
         if !(1..=15).contains(&name.len()) || !name.chars().all(valid) {
             return Err(format!("{name:?} is not a server's name such as web1"));
         }
-        let this = Self { name: name.to_owned(), address, slot };
-        mount_memory(&this.directory())?;
-        this.create_disk(debian)?;
+        let server = Self { name: name.to_owned(), address, slot };
+        mount_tmpfs(&server.directory())?;
+        server.create_disk(debian)?;
         network::connect(slot, name, address)?;
-        Ok(this)
+        Ok(server)
     }
 
     /// Returns a server that runs already.
-    pub(super) fn attach(slot: Slot, name: &str, address: Ipv4Addr) -> Self {
+    pub(super) fn attach(slot: LabSlot, name: &str, address: Ipv4Addr) -> Self {
         Self { name: name.to_owned(), address, slot }
     }
 
     fn create_disk(&self, debian: &Path) -> Result<(), String> {
         let directory = self.directory();
-        for part in ["changes", "work", "disk"].into_iter().chain(STORAGES) {
+        for part in ["changes", "work", "disk"].into_iter().chain(ENGINE_DIRS) {
             std::fs::create_dir_all(directory.join(part)).map_err(|error| error.to_string())?;
         }
         let options = format!(
@@ -96,9 +97,9 @@ impl Server {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap().replace('-', "");
         self.put_file("/etc/machine-id", id);
         self.put_file("/etc/hostname", format!("{}\n", self.name));
-        for name in IDLE_GENERATORS {
+        for name in MASKED_GENERATORS {
             let mask =
-                self.prepare(&format!("/etc/systemd/system-generators/systemd-{name}-generator"));
+                self.host_path(&format!("/etc/systemd/system-generators/systemd-{name}-generator"));
             std::os::unix::fs::symlink("/dev/null", mask).map_err(|error| error.to_string())?;
         }
         Ok(())
@@ -106,8 +107,8 @@ impl Server {
 
     /// Gives a server that is off a new disk.
     pub(super) fn wipe(&self, debian: &Path) -> Result<(), String> {
-        run(Command::new("umount").arg("--lazy").arg(self.disk())).code(0);
-        for part in ["changes", "work"].into_iter().chain(STORAGES) {
+        run(Command::new("umount").arg("--lazy").arg(self.disk())).assert_code(0);
+        for part in ["changes", "work"].into_iter().chain(ENGINE_DIRS) {
             std::fs::remove_dir_all(self.directory().join(part))
                 .map_err(|error| error.to_string())?;
         }
@@ -128,19 +129,19 @@ impl Server {
     }
 
     fn cgroup(&self) -> PathBuf {
-        cgroups().unwrap().join(self.full_name())
+        cgroup_root().unwrap().join(self.full_name())
     }
 
     /// Process id of the server's init, outside of the server.
-    fn init(&self) -> Option<u32> {
+    fn init_pid(&self) -> Option<u32> {
         let processes = self.cgroup().join("machine/payload/init.scope/cgroup.procs");
         std::fs::read_to_string(processes).ok()?.lines().next()?.parse().ok()
     }
 
     /// Returns a number that is another one after each boot; `None` while the server is off. A command on the server could
     /// hang while it shuts down.
-    pub fn boot(&self) -> Option<u32> {
-        self.init()
+    pub fn boot_id(&self) -> Option<u32> {
+        self.init_pid()
     }
 
     /// Returns whether any process of the server is alive.
@@ -156,38 +157,38 @@ impl Server {
         let (name, shared) = (self.full_name(), self.slot.directory().join("shared.storage"));
         std::fs::create_dir_all(&shared).unwrap();
         // `setsid --fork`, so that the server is no child of this process and outlives Ctrl-C.
-        let started = Command::new("setsid")
-            .args(["--fork", "unshare", "--mount", "sh", "-c", RUN, &name])
-            .args([&self.slot.name(), &self.name])
-            .args(["--quiet", "--boot", "--register=no", "--keep-unit", "--console=pipe"])
-            .args(["--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN"])
-            .arg("--system-call-filter=@keyring bpf") // for containers on the server
-            .arg(format!("--bind={}:/mnt/shared", shared.display())) // in place of NFS
-            .args(
-                STORAGES
-                    .map(|it| format!("--bind={}/{it}:/var/lib/{it}", self.directory().display())),
-            )
-            .arg(format!("--machine={name}"))
-            .arg(format!("--hostname={}", self.name))
-            .arg(format!("--network-namespace-path=/run/netns/{name}"))
-            .arg(format!("--directory={}", self.disk().display()))
-            .stdin(Stdio::null())
-            .stdout(console.try_clone().unwrap())
-            .stderr(console)
-            .status()
-            .unwrap();
+        let started =
+            Command::new("setsid")
+                .args(["--fork", "unshare", "--mount", "sh", "-c", RUN_SCRIPT, &name])
+                .args([&self.slot.name(), &self.name])
+                .args(["--quiet", "--boot", "--register=no", "--keep-unit", "--console=pipe"])
+                .args(["--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN"])
+                .arg("--system-call-filter=@keyring bpf") // for containers on the server
+                .arg(format!("--bind={}:/mnt/shared", shared.display())) // in place of NFS
+                .args(ENGINE_DIRS.map(|dir| {
+                    format!("--bind={}/{dir}:/var/lib/{dir}", self.directory().display())
+                }))
+                .arg(format!("--machine={name}"))
+                .arg(format!("--hostname={}", self.name))
+                .arg(format!("--network-namespace-path=/run/netns/{name}"))
+                .arg(format!("--directory={}", self.disk().display()))
+                .stdin(Stdio::null())
+                .stdout(console.try_clone().unwrap())
+                .stderr(console)
+                .status()
+                .unwrap();
         assert!(started.success(), "{name} was not started");
     }
 
     /// Waits until the server has booted.
     pub(super) fn wait_for_boot(&self) -> Result<(), String> {
-        within(BOOT_WITHIN, || {
-            let state = self.init().map(|_| self.shell("systemctl is-system-running").stdout);
+        wait_until(BOOT_TIMEOUT, || {
+            let state = self.init_pid().map(|_| self.shell("systemctl is-system-running").stdout);
             state.is_some_and(|state| ["running", "degraded"].contains(&state.trim()))
         })
-        .map_err(|why| {
+        .map_err(|reason| {
             let console = std::fs::read_to_string(self.directory().join("console.log"));
-            format!("{} has not booted {why}: {}", self.name, console.unwrap_or_default())
+            format!("{} has not booted {reason}: {}", self.name, console.unwrap_or_default())
         })?;
         Ok(())
     }
@@ -204,16 +205,16 @@ impl Server {
     /// Shuts the server down in an orderly way, and returns how long that took.
     #[track_caller]
     pub fn power_off(&self) -> Duration {
-        self.shell("systemctl poweroff").code(0);
-        within(SHUTDOWN_WITHIN, || !self.is_on()).expect("it shuts down")
+        self.shell("systemctl poweroff").assert_code(0);
+        wait_until(SHUTDOWN_TIMEOUT, || !self.is_on()).expect("it shuts down")
     }
 
     /// Reboots the server in an orderly way, and returns how long that took.
     #[track_caller]
     pub fn reboot(&self) -> Duration {
-        let (begun, before) = (Instant::now(), self.init());
-        self.shell("systemctl reboot").code(0);
-        within(SHUTDOWN_WITHIN, || self.init().is_some_and(|init| Some(init) != before))
+        let (begun, before) = (Instant::now(), self.init_pid());
+        self.shell("systemctl reboot").assert_code(0);
+        wait_until(SHUTDOWN_TIMEOUT, || self.init_pid().is_some_and(|init| Some(init) != before))
             .expect("it shuts down");
         self.wait_for_boot().unwrap();
         begun.elapsed()
@@ -223,9 +224,9 @@ impl Server {
     /// disk, even if it was not synced, unlike in a real power failure.
     #[track_caller]
     pub fn cut_power(&self) {
-        network::silence(self.slot, &self.name).unwrap();
+        network::disable_port(self.slot, &self.name).unwrap();
         std::fs::write(self.cgroup().join("cgroup.kill"), "1").unwrap();
-        within(SHUTDOWN_WITHIN, || !self.is_on()).expect("it is off");
+        wait_until(SHUTDOWN_TIMEOUT, || !self.is_on()).expect("it is off");
     }
 
     /// Drops all packets from and to the server, until [`restore_network`](Self::restore_network).
@@ -244,7 +245,9 @@ impl Server {
     #[track_caller]
     pub fn fill_disk(&self) {
         self.resize_disk(FULL_DISK_SIZE);
-        let filling = self.shell(&format!("head -c {FULL_DISK_SIZE} /dev/zero >{FILLING}")).code(1);
+        let filling = self
+            .shell(&format!("head -c {FULL_DISK_SIZE} /dev/zero >{FILLER_FILE}"))
+            .assert_code(1);
         assert!(filling.stderr.contains("No space left"), "{filling:?}");
     }
 
@@ -252,7 +255,7 @@ impl Server {
     #[track_caller]
     pub fn free_disk(&self) {
         self.resize_disk("50%");
-        self.output(&format!("rm {FILLING}"));
+        self.output(&format!("rm {FILLER_FILE}"));
     }
 
     #[track_caller]
@@ -260,21 +263,21 @@ impl Server {
         run(Command::new("mount")
             .args(["-o", &format!("remount,size={size}")])
             .arg(self.directory()))
-        .code(0);
+        .assert_code(0);
     }
 
     /// Runs a command line as root, as if logged in.
-    pub fn shell(&self, line: &str) -> Ended {
+    pub fn shell(&self, line: &str) -> ExitOutput {
         match self.command(&["bash", "--login", "-c", line]) {
             Some(mut command) => run(&mut command),
-            None => Ended { code: -1, stdout: String::new(), stderr: "it is off".to_owned() },
+            None => ExitOutput { code: -1, stdout: String::new(), stderr: "it is off".to_owned() },
         }
     }
 
     /// Runs a command line that must succeed, and returns its output.
     #[track_caller]
     pub fn output(&self, line: &str) -> String {
-        self.shell(line).code(0).stdout.trim().to_owned()
+        self.shell(line).assert_code(0).stdout.trim().to_owned()
     }
 
     /// Repeats a command line until it succeeds.
@@ -289,11 +292,11 @@ impl Server {
     /// Command that runs a program on the server, as root in its home directory; `None` if the server is
     /// off.
     pub fn command(&self, program: &[&str]) -> Option<Command> {
-        let init = self.init()?.to_string();
+        let init = self.init_pid()?.to_string();
         let terminal = std::env::var("TERM").unwrap_or_else(|_| "dumb".to_owned());
         let mut command = Command::new("sh");
         command
-            .args(["-c", ENTER])
+            .args(["-c", ENTER_CGROUP_SCRIPT])
             .arg(self.cgroup().join("machine/payload/user.slice/shell"))
             .args(["nsenter", "--target", &init, "--all"])
             .args(["env", "--ignore-environment", "--chdir=/root", "HOME=/root", "USER=root"])
@@ -305,7 +308,7 @@ impl Server {
     /// Writes a file, with its directories. Works on a server that is off, too.
     #[track_caller]
     pub fn put_file(&self, path: &str, contents: impl AsRef<[u8]>) {
-        let path = self.prepare(path);
+        let path = self.host_path(path);
         // From here, an absolute link would lead to a file of this host.
         if path.is_symlink() {
             std::fs::remove_file(&path).unwrap();
@@ -315,10 +318,10 @@ impl Server {
 
     /// Returns the text of all files with this name that the server has written below some directories. Works on a server that is off, too.
     pub fn read_all(&self, name: &str, directories: &[&str]) -> String {
-        let written = directories.iter().map(|it| self.directory().join("changes").join(it));
-        let places = written.chain(STORAGES.map(|it| self.directory().join(it)));
+        let written = directories.iter().map(|dir| self.directory().join("changes").join(dir));
+        let search_dirs = written.chain(ENGINE_DIRS.map(|it| self.directory().join(it)));
         run(Command::new("find")
-            .args(places)
+            .args(search_dirs)
             .args(["-type", "f", "-name", name, "-exec", "cat", "{}", "+"]))
         .stdout
     }
@@ -326,7 +329,7 @@ impl Server {
     /// Copies a file of this host, with its permissions. Replaces a program even while it runs.
     #[track_caller]
     pub fn copy_file(&self, source: &Path, path: &str) {
-        let path = self.prepare(path);
+        let path = self.host_path(path);
         let new = path.with_extension("new");
         std::fs::copy(source, &new).unwrap();
         std::fs::rename(new, path).unwrap();
@@ -337,7 +340,7 @@ impl Server {
     pub fn install_package(&self, file: &Path) {
         let path = format!("/root/{}", file.file_name().unwrap().to_str().unwrap());
         self.copy_file(file, &path);
-        self.shell(&format!("DEBIAN_FRONTEND=noninteractive dpkg --install {path}")).code(0);
+        self.shell(&format!("DEBIAN_FRONTEND=noninteractive dpkg --install {path}")).assert_code(0);
     }
 
     /// Copies the files of a directory of this host, for all users to read.
@@ -358,9 +361,9 @@ impl Server {
 
     /// Path on this host of a file of the server, in a directory that exists.
     #[track_caller]
-    fn prepare(&self, path: &str) -> PathBuf {
+    fn host_path(&self, path: &str) -> PathBuf {
         // A running server has more file systems than its disk, such as /run.
-        let root = self.init().map(|init| PathBuf::from(format!("/proc/{init}/root")));
+        let root = self.init_pid().map(|init| PathBuf::from(format!("/proc/{init}/root")));
         let path = root.unwrap_or_else(|| self.disk()).join(path.trim_start_matches('/'));
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         path
@@ -368,7 +371,7 @@ impl Server {
 }
 
 /// Waits until `done`, and returns how long that took.
-fn within(limit: Duration, mut done: impl FnMut() -> bool) -> Result<Duration, String> {
+fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> Result<Duration, String> {
     let begun = Instant::now();
     while !done() {
         if begun.elapsed() > limit {
@@ -380,7 +383,7 @@ fn within(limit: Duration, mut done: impl FnMut() -> bool) -> Result<Duration, S
 }
 
 /// Makes a directory with a file system in memory.
-pub(super) fn mount_memory(directory: &Path) -> Result<(), String> {
+pub(super) fn mount_tmpfs(directory: &Path) -> Result<(), String> {
     std::fs::create_dir(directory).map_err(|error| error.to_string())?;
     // Large pages halve the time for a copy of the program, which each server gets.
     let has_large_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();

@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 const LABS_MAX: u8 = 32;
 
 /// Directory of the Debian system and the labs. Only root can look inside.
-pub(super) const HOME: &str = "/var/cache/baton-lab";
+pub(super) const CACHE_DIR: &str = "/var/cache/baton-lab";
 
 /// Script that removes a lab.
-const REMOVE: &str = include_str!("remove.sh");
+const REMOVE_SCRIPT: &str = include_str!("remove.sh");
 
 /// Number of a lab. Everything that a lab makes on this machine is named after its number.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slot(u8);
+pub(super) struct LabSlot(u8);
 
-impl Slot {
+impl LabSlot {
     /// Takes a free number, and removes the labs whose processes were killed before they could do so. The
     /// lab has its number while the returned file is open, in any process.
     pub(super) fn claim() -> Result<(Self, File), String> {
@@ -26,8 +26,8 @@ impl Slot {
             if claimed.is_some() && !slot.directory().exists() {
                 continue;
             }
-            let file = slot.lock_file().map_err(|error| format!("{HOME}: {error}"))?;
-            if file.try_lock().is_err() || slot.keeper().exists() {
+            let file = slot.lock_file().map_err(|error| format!("{CACHE_DIR}: {error}"))?;
+            if file.try_lock().is_err() || slot.owner_file().exists() {
                 continue;
             }
             // After an interrupted run, a network namespace can be left without its directory.
@@ -41,7 +41,7 @@ impl Slot {
 
     /// Returns the lab that was kept for `checkout`.
     pub(super) fn kept_for(checkout: &Path) -> Option<Self> {
-        let kept_for = |slot: &Self| std::fs::read_to_string(slot.keeper()).ok();
+        let kept_for = |slot: &Self| std::fs::read_to_string(slot.owner_file()).ok();
         (1..=LABS_MAX).map(Self).find(|slot| kept_for(slot).as_deref() == checkout.to_str())
     }
 
@@ -57,11 +57,11 @@ impl Slot {
 
     /// Directory of the lab, a file system in memory.
     pub(super) fn directory(self) -> PathBuf {
-        Path::new(HOME).join(self.name())
+        Path::new(CACHE_DIR).join(self.name())
     }
 
     /// File that names the checkout for which the lab stays when its process ends.
-    pub(super) fn keeper(self) -> PathBuf {
+    pub(super) fn owner_file(self) -> PathBuf {
         self.directory().join("kept-for")
     }
 
@@ -73,7 +73,10 @@ impl Slot {
     /// Command that removes the lab as soon as its standard input ends, unless it reads `keep` there.
     pub(super) fn remover(self) -> Result<Command, String> {
         let mut command = Command::new("setsid");
-        command.args(["sh", "-c", REMOVE, &self.name()]).arg(self.directory()).arg(cgroups()?);
+        command
+            .args(["sh", "-c", REMOVE_SCRIPT, &self.name()])
+            .arg(self.directory())
+            .arg(cgroup_root()?);
         Ok(command)
     }
 
@@ -89,7 +92,7 @@ impl Slot {
 }
 
 /// Returns the directory of control groups of version 2, which may exist beside those of version 1.
-pub(super) fn cgroups() -> Result<PathBuf, String> {
+pub(super) fn cgroup_root() -> Result<PathBuf, String> {
     let mounts = std::fs::read_to_string("/proc/mounts").map_err(|error| error.to_string())?;
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     let found = mounts.find(|fields| fields.get(2) == Some(&"cgroup2"));

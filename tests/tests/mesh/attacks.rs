@@ -22,7 +22,7 @@ use baton_release::header::SignHeader as _;
 use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
 use baton_rollout::cluster::policy::PolicyChange;
 use baton_rollout::cluster::signed_command::{CommandAuthor, CommandEnvelope, SignedCommand};
-use baton_tests::mesh::{Mesh, PATIENCE, wait};
+use baton_tests::mesh::{TestMesh, WAIT_TIMEOUT, wait};
 use tokio::runtime::Runtime;
 
 /// In a mesh of two nodes, the first one is the only voter.
@@ -36,7 +36,7 @@ fn key(number: u8) -> SecretKey {
     SecretKey::from_seed([number; 32])
 }
 
-fn root(mesh: &Mesh) -> SecretKey {
+fn root_key(mesh: &TestMesh) -> SecretKey {
     keys::load(mesh.data_dir(LEADER), KeyFile::Root).unwrap().unwrap()
 }
 
@@ -85,13 +85,13 @@ fn set_soak(seconds: u64) -> ClusterCommand {
     ClusterCommand::SetGroup { group: "web".parse().unwrap(), change, person: String::new() }
 }
 
-fn soak(mesh: &Mesh) -> u64 {
+fn soak(mesh: &TestMesh) -> u64 {
     mesh.json(LEADER, "group list").unwrap()[0]["policy"]["soak_ms"].as_u64().unwrap() / 1000
 }
 
 /// Peer with a connection to one node.
 struct Intruder<'a> {
-    mesh: &'a Mesh,
+    mesh: &'a TestMesh,
     number: u8,
     victim: NodeId,
     net: Net,
@@ -100,12 +100,12 @@ struct Intruder<'a> {
 
 impl<'a> Intruder<'a> {
     /// Connects to a node, with the key of this number.
-    fn connect(mesh: &'a Mesh, at: usize, number: u8) -> Self {
+    fn connect(mesh: &'a TestMesh, index: usize, number: u8) -> Self {
         let (runtime, listen) = (Runtime::new().unwrap(), vec!["127.0.0.1:0".parse().unwrap()]);
         let config =
             NetConfig { key_seed: [number; 32], listen, open_timeout: DEFAULT_OPEN_TIMEOUT };
         let mut net = runtime.block_on(Net::start(config)).unwrap();
-        net.handle.dial(mesh.address(at), None);
+        net.handle.dial(mesh.address(index), None);
         let event = net.events.blocking_recv();
         let Some(NetEvent::Connected { node: victim, .. }) = event else { panic!("{event:?}") };
         net.handle.admit(victim);
@@ -113,10 +113,10 @@ impl<'a> Intruder<'a> {
     }
 
     /// Returns a member, as after a break-in: it has the key of a server, and no other.
-    fn member(mesh: &'a Mesh, at: usize) -> Self {
-        let mut this = Self::connect(mesh, at, 1);
-        this.join(&token(&root(mesh), 1, FUTURE)).unwrap();
-        this
+    fn member(mesh: &'a TestMesh, index: usize) -> Self {
+        let mut intruder = Self::connect(mesh, index, 1);
+        intruder.join(&token(&root_key(mesh), 1, FUTURE)).unwrap();
+        intruder
     }
 
     fn certificate(&self, token: &JoinToken) -> NodeCertificate {
@@ -146,28 +146,28 @@ impl<'a> Intruder<'a> {
     }
 
     /// Waits for a message; `None` if the node closes the connection first.
-    fn receive(&mut self, is_wanted: fn(&Message) -> bool) -> Option<Message> {
+    fn receive(&mut self, is_match: fn(&Message) -> bool) -> Option<Message> {
         let events = &mut self.net.events;
         let next = async {
             while let NetEvent::Control { bytes, .. } = events.recv().await? {
-                if let Some(message) = codec::decode(&bytes).ok().filter(is_wanted) {
+                if let Some(message) = codec::decode(&bytes).ok().filter(is_match) {
                     return Some(message);
                 }
             }
             None
         };
-        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, next).await.unwrap() })
+        self.runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, next).await.unwrap() })
     }
 
     /// Returns whether the node answers a question, as it does for members. It has then read all earlier messages.
-    fn is_answered(&mut self) -> bool {
+    fn gets_response(&mut self) -> bool {
         self.send(&Message::Query(1, Vec::new()));
         self.receive(|message| matches!(message, Message::QueryAnswer(..))).is_some()
     }
 
     fn sign(&self, operator: Option<&Signer>, command: ClusterCommand) -> SignedCommand {
         let author = CommandAuthor {
-            mesh: MeshId(root(self.mesh).public()),
+            mesh: MeshId(root_key(self.mesh).public()),
             key: &key(self.number),
             operator,
         };
@@ -177,49 +177,49 @@ impl<'a> Intruder<'a> {
     /// Proposes a command, and waits until the leader has applied or refused it.
     fn propose(&mut self, signed: SignedCommand) {
         self.send(&Message::Propose(signed));
-        self.is_answered();
-        self.mesh.cli(LEADER, &["group", "set", "web"]).code(0); // a later entry of the log
+        self.gets_response();
+        self.mesh.cli(LEADER, &["group", "set", "web"]).assert_code(0); // a later entry of the log
     }
 }
 
 #[test]
-fn a_stranger_gets_no_answer() {
-    let mesh = Mesh::start(2, "1");
-    assert!(Intruder::member(&mesh, LEADER).is_answered());
-    assert!(!Intruder::connect(&mesh, LEADER, 2).is_answered());
+fn non_member_gets_no_response() {
+    let mesh = TestMesh::start(2, "1");
+    assert!(Intruder::member(&mesh, LEADER).gets_response());
+    assert!(!Intruder::connect(&mesh, LEADER, 2).gets_response());
 }
 
 #[test]
 fn an_expired_used_up_withdrawn_or_foreign_token_admits_nobody() {
-    let mesh = Mesh::start(2, "1");
-    let used = token(&root(&mesh), 1, FUTURE);
+    let mesh = TestMesh::start(2, "1");
+    let used = token(&root_key(&mesh), 1, FUTURE);
     Intruder::connect(&mesh, LEADER, 1).join(&used).unwrap();
     let withdrawn: JoinToken =
-        mesh.cli(LEADER, &["token", "--uses", "7"]).code(0).stdout.trim().parse().unwrap();
+        mesh.cli(LEADER, &["token", "--uses", "7"]).assert_code(0).stdout.trim().parse().unwrap();
     let tokens = mesh.json(LEADER, "token list").unwrap();
     let listed = tokens.as_array().unwrap().iter().find(|it| it["uses"] == 7).unwrap();
-    mesh.cli(LEADER, &["token", "withdraw", listed["token"].as_str().unwrap()]).code(0);
+    mesh.cli(LEADER, &["token", "withdraw", listed["token"].as_str().unwrap()]).assert_code(0);
     for (number, token, reason) in [
-        (2, token(&root(&mesh), 2, PAST), "has expired"),
+        (2, token(&root_key(&mesh), 2, PAST), "has expired"),
         (3, used, "has been used"),
         (4, withdrawn, "was withdrawn"),
         (5, token(&key(99), 5, FUTURE), "cut off"),
     ] {
-        let refusal = Intruder::connect(&mesh, LEADER, number).join(&token).expect_err(reason);
-        assert!(refusal.contains(reason), "{refusal}");
+        let rejection = Intruder::connect(&mesh, LEADER, number).join(&token).expect_err(reason);
+        assert!(rejection.contains(reason), "{rejection}");
     }
 }
 
 #[test]
 fn a_member_cannot_pose_as_a_voter() {
-    let mesh = Mesh::start(2, "1");
+    let mesh = TestMesh::start(2, "1");
     let mut intruder = Intruder::member(&mesh, FOLLOWER);
     intruder.send(&Message::Ask(Round { term: Term(u64::MAX), number: 1 }));
     for first in (1..100).map(LogIndex) {
         let entries = vec![CommittedEntry::Voters(VoterSet::default())];
         intruder.send(&Message::Log(LogMessage::Entries { first, entries }));
     }
-    assert!(intruder.is_answered());
+    assert!(intruder.gets_response());
     let status = mesh.json(FOLLOWER, "status").unwrap();
     assert!(
         status["leader"] == "n1" && status["voters"].as_array().unwrap().contains(&"n1".into()),
@@ -228,15 +228,15 @@ fn a_member_cannot_pose_as_a_voter() {
 }
 
 #[test]
-fn an_order_needs_an_operator_of_this_mesh_and_its_copy_changes_nothing() {
-    let mesh = Mesh::start(2, "1");
+fn command_needs_an_operator_key_and_cannot_be_replayed() {
+    let mesh = TestMesh::start(2, "1");
     let mut intruder = Intruder::member(&mesh, LEADER);
-    let order = intruder.sign(Some(&signer(&root(&mesh), 2, None)), set_soak(5));
-    intruder.propose(order.clone());
+    let signed = intruder.sign(Some(&signer(&root_key(&mesh), 2, None)), set_soak(5));
+    intruder.propose(signed.clone());
     assert_eq!(soak(&mesh), 5);
-    mesh.cli(LEADER, &["group", "set", "web", "--soak", "6s"]).code(0);
+    mesh.cli(LEADER, &["group", "set", "web", "--soak", "6s"]).assert_code(0);
     for (what, attack) in [
-        ("a copy", order),
+        ("a copy", signed),
         ("no operator", intruder.sign(None, set_soak(7))),
         ("a self-made operator", intruder.sign(Some(&signer(&key(1), 3, None)), set_soak(8))),
     ] {
@@ -247,7 +247,7 @@ fn an_order_needs_an_operator_of_this_mesh_and_its_copy_changes_nothing() {
 
 #[test]
 fn a_member_cannot_pose_as_another_one() {
-    let mesh = Mesh::start(2, "1");
+    let mesh = TestMesh::start(2, "1");
     let other =
         NodeId(keys::load(mesh.data_dir(FOLLOWER), KeyFile::Node).unwrap().unwrap().public());
     let mut intruder = Intruder::member(&mesh, LEADER);
@@ -255,25 +255,27 @@ fn a_member_cannot_pose_as_another_one() {
     let mut forged = intruder.sign(None, ClusterCommand::LeaveGroup { group, incarnation, person });
     forged.bytes = codec::encode(&CommandEnvelope { by: other, ..forged.statement().unwrap() });
     intruder.propose(forged);
-    let audit = mesh.cli(LEADER, &["audit"]).code(0).stdout;
+    let audit = mesh.cli(LEADER, &["audit"]).assert_code(0).stdout;
     assert!(!audit.contains("leave group"), "{audit}");
 
     let mut stranger = Intruder::connect(&mesh, LEADER, 2);
     stranger.send(&Message::Proof(
         MeshFile::load(mesh.data_dir(FOLLOWER), other).unwrap().unwrap().certificate,
     ));
-    assert!(!stranger.is_answered());
+    assert!(!stranger.gets_response());
 }
 
 #[test]
 fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
-    let mesh = Mesh::start(2, "1");
+    let mesh = TestMesh::start(2, "1");
     mesh.deploy("v1");
-    let revoked = mesh.cli(LEADER, &["credential", "new", "ci", "--service", "web"]).code(0).stdout;
+    let revoked =
+        mesh.cli(LEADER, &["credential", "new", "ci", "--service", "web"]).assert_code(0).stdout;
     let revoked: Signer = revoked.trim().parse().unwrap();
-    mesh.cli(LEADER, &["credential", "revoke", "ci"]).code(0);
+    mesh.cli(LEADER, &["credential", "revoke", "ci"]).assert_code(0);
     let sequence = mesh.json(LEADER, "releases").unwrap()[0]["sequence"].as_u64().unwrap();
-    let (publisher, new) = (signer(&root(&mesh), 2, None), |version| header(version, sequence + 1));
+    let (publisher, new) =
+        (signer(&root_key(&mesh), 2, None), |version| header(version, sequence + 1));
     let good = publisher.sign(&new("good"));
     let mut intruder = Intruder::member(&mesh, LEADER);
     for (header, code) in [
@@ -282,7 +284,7 @@ fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
         (signer(&key(1), 1, None).sign(&new("self-made-publisher")), 2),
         (signer(&key(99), 3, None).sign(&new("foreign")), 2),
         (revoked.sign(&new("revoked")), 2),
-        (signer(&root(&mesh), 4, Some(PAST)).sign(&new("expired-key")), 2),
+        (signer(&root_key(&mesh), 4, Some(PAST)).sign(&new("expired-key")), 2),
         (publisher.sign(&Header { expires: Some(PAST), ..new("expired") }), 2),
         (publisher.sign(&header("older", sequence - 1)), 2),
         (good, 0),
@@ -296,13 +298,13 @@ fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
 
 #[test]
 fn a_removed_server_is_cut_off_and_stays_out() {
-    let mesh = Mesh::start(2, "1");
+    let mesh = TestMesh::start(2, "1");
     let mut intruder = Intruder::member(&mesh, LEADER);
     wait("it is removed", || {
         (mesh.cli(LEADER, &["nodes", "remove", "x1"]).code == 0).then_some(())
     });
-    assert!(!intruder.is_answered());
+    assert!(!intruder.gets_response());
     drop(intruder);
-    let again = Intruder::connect(&mesh, LEADER, 1).join(&token(&root(&mesh), 2, FUTURE));
+    let again = Intruder::connect(&mesh, LEADER, 1).join(&token(&root_key(&mesh), 2, FUTURE));
     assert_eq!(again.unwrap_err(), "cut off");
 }

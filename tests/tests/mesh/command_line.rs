@@ -2,46 +2,46 @@
 
 use std::process::Command;
 
-use baton_tests::mesh::{Mesh, wait};
+use baton_tests::binaries::run;
+use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::ports::free_port;
-use baton_tests::programs::run;
 
 #[test]
-fn the_only_group_needs_no_name_and_a_second_one_does() {
-    let mut mesh = Mesh::start(2, "1");
+fn group_name_is_optional_until_there_are_two_groups() {
+    let mut mesh = TestMesh::start(2, "1");
     for version in ["v1", "v2"] {
-        mesh.cli(0, &["deploy", &mesh.release(version, ""), "--version", version]).code(0);
+        mesh.cli(0, &["deploy", &mesh.release(version, ""), "--version", version]).assert_code(0);
     }
     mesh.assert_version("v2");
-    mesh.cli(0, &["rollback"]).code(0);
+    mesh.cli(0, &["rollback"]).assert_code(0);
     mesh.assert_version("v1");
 
     assert_eq!(mesh.json(0, "group show").unwrap()["name"], "web");
     assert_eq!(mesh.json(0, "server show n2").unwrap()["name"], "n2");
-    let unknown = mesh.cli(0, &["server", "show", "n9"]).code(2);
+    let unknown = mesh.cli(0, &["server", "show", "n9"]).assert_code(2);
     assert!(unknown.stderr.contains("baton server list"), "{unknown:?}");
     assert_eq!(mesh.json(0, "follow list").unwrap(), serde_json::json!([]));
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), 2);
 
     mesh.add_config(1, "[groups.api]\n");
     wait("the second group", || (mesh.json(0, "group list")?.as_array()?.len() == 2).then_some(()));
-    let unnamed = mesh.cli(0, &["rollback"]).code(2);
+    let unnamed = mesh.cli(0, &["rollback"]).assert_code(2);
     assert!(unnamed.stderr.contains("-g: api, web"), "{unnamed:?}");
     mesh.assert_version("v1");
 }
 
 #[test]
-fn a_release_file_and_a_repository_are_planned_and_nothing_changes() {
-    let mesh = Mesh::start(2, "1");
+fn plan_accepts_release_files_and_repositories_and_changes_nothing() {
+    let mesh = TestMesh::start(2, "1");
     mesh.deploy("v1");
     let source = mesh.release("v2", "");
     let file = mesh.dir().join("v2.release");
     let file = file.to_str().unwrap();
     let sign = ["release", "sign", &source, "--version", "v2", "--to", file];
-    let key = mesh.cli(0, &["key", "new", "ci", "--service", "web"]).code(0).stdout;
-    run(mesh.command(0, &sign).env("BATON_KEY", key.trim())).code(0);
+    let key = mesh.cli(0, &["key", "new", "ci", "--service", "web"]).assert_code(0).stdout;
+    run(mesh.command(0, &sign).env("BATON_KEY", key.trim())).assert_code(0);
     let commit = "git init -q && git add . && git -c user.name=A -c user.email=a@example.org commit -qm First && git tag v2";
-    run(mesh.shell(0, commit).current_dir(&source)).code(0);
+    run(mesh.shell(0, commit).current_dir(&source)).assert_code(0);
 
     let of_directory = mesh.json(0, &format!("plan {source}")).unwrap();
     assert_eq!(of_directory["restarts"], serde_json::json!(["n1", "n2"]));
@@ -56,15 +56,16 @@ fn a_release_file_and_a_repository_are_planned_and_nothing_changes() {
 
 #[test]
 fn status_doctor_the_page_and_the_metrics_agree_on_whether_all_is_well() {
-    let mut mesh = Mesh::start(3, "1");
+    let mut mesh = TestMesh::start(3, "1");
     let [page, metrics] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     mesh.add_keys(
         0,
         &format!("web_listen = '{page}'\nmetrics_listen = '{metrics}'\nweb_sign_in = false"),
     );
     mesh.deploy("v1");
-    let get = |address: &str| run(Command::new("curl").args(["-sSf", address])).code(0).stdout;
-    let is_well = |mesh: &Mesh| {
+    let get =
+        |address: &str| run(Command::new("curl").args(["-sSf", address])).assert_code(0).stdout;
+    let is_well = |mesh: &TestMesh| {
         [
             mesh.cli(0, &["status"]).stdout.contains("All is well"),
             get(&page).contains("All is well"),
@@ -75,11 +76,11 @@ fn status_doctor_the_page_and_the_metrics_agree_on_whether_all_is_well() {
     };
     wait("all to be well", || (is_well(&mesh) == [true; 3]).then_some(()));
 
-    mesh.kill(2);
+    mesh.kill_daemon(2);
     wait("a problem everywhere", || (is_well(&mesh) == [false; 3]).then_some(()));
-    let doctor = mesh.cli(0, &["doctor"]).code(4);
+    let doctor = mesh.cli(0, &["doctor"]).assert_code(4);
     assert!(doctor.stdout.contains("n3"), "{doctor:?}");
 
-    mesh.up(2);
+    mesh.start_daemon(2);
     wait("all to be well again", || (is_well(&mesh) == [true; 3]).then_some(()));
 }

@@ -1,11 +1,11 @@
 //! Releases of files only, on servers without systemd.
 
-use baton_tests::mesh::{Mesh, wait};
-use baton_tests::programs::run;
+use baton_tests::binaries::run;
+use baton_tests::mesh::{TestMesh, wait};
 
 #[test]
-fn a_site_is_switched_with_the_assets_of_both_releases_and_keeps_its_uploads() {
-    let mut mesh = Mesh::start(2, "1");
+fn site_switch_keeps_previous_assets_and_uploads() {
+    let mut mesh = TestMesh::start(2, "1");
     for at in 0..2 {
         let directory = mesh.dir().join(format!("www{at}"));
         mesh.add_config(
@@ -13,7 +13,8 @@ fn a_site_is_switched_with_the_assets_of_both_releases_and_keeps_its_uploads() {
             &format!("[groups.site]\ndirectory = {directory:?}\npersist = ['uploads']\n"),
         );
     }
-    let shell = |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}"))).code(0).stdout;
+    let shell =
+        |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}"))).assert_code(0).stdout;
     let deploy = |version: &str| {
         shell(&format!(
             "rm -rf site/assets; mkdir -p site/assets; printf {version} | tee site/index.html >site/assets/{version}.css
@@ -36,8 +37,8 @@ fn a_site_is_switched_with_the_assets_of_both_releases_and_keeps_its_uploads() {
 }
 
 #[test]
-fn only_the_built_files_of_a_site_are_published_with_the_definition_of_its_project() {
-    let mut mesh = Mesh::start(1, "1");
+fn site_publishes_only_built_files_using_the_projects_config() {
+    let mut mesh = TestMesh::start(1, "1");
     let directory = mesh.dir().join("www");
     mesh.add_config(0, &format!("[groups.site]\ndirectory = {directory:?}\n"));
     let shell = |script: &str| run(&mut mesh.shell(0, &format!("set -e; {script}")));
@@ -46,16 +47,16 @@ fn only_the_built_files_of_a_site_are_published_with_the_definition_of_its_proje
         echo '{"scripts": {"build": "vite build"}}' >site/package.json; baton new site; sed -i '/^.ready/,$d' site/baton.toml
         baton group set site --min-healthy 1s --allow-downtime"#,
     )
-    .code(0);
-    let refusal = shell("baton deploy ./site -g site").code(2).stderr;
-    assert!(refusal.contains("would publish the sources"), "{refusal}");
-    shell("baton deploy ./site/dist -g site").code(0);
-    assert_eq!(shell("ls www/; cat www/*").code(0).stdout, "index.html\nbuilt");
+    .assert_code(0);
+    let rejection = shell("baton deploy ./site -g site").assert_code(2).stderr;
+    assert!(rejection.contains("would publish the sources"), "{rejection}");
+    shell("baton deploy ./site/dist -g site").assert_code(0);
+    assert_eq!(shell("ls www/; cat www/*").assert_code(0).stdout, "index.html\nbuilt");
 }
 
 /// Starts a mesh in which each node has these groups, each with the directory `NAME-NUMBER`.
-fn with_sites(nodes: usize, groups: &[&str]) -> Mesh {
-    let mut mesh = Mesh::start(nodes, "1");
+fn with_sites(nodes: usize, groups: &[&str]) -> TestMesh {
+    let mut mesh = TestMesh::start(nodes, "1");
     for at in 0..nodes {
         let table = |name: &&str| {
             let directory = mesh.dir().join(format!("{name}-{at}"));
@@ -65,18 +66,20 @@ fn with_sites(nodes: usize, groups: &[&str]) -> Mesh {
     }
     for group in groups {
         let members = || mesh.json(0, &format!("group show {group}")).map(|it| it.to_string());
-        wait("all members", || members().filter(|it| it.contains(&format!("\"members\":{nodes}"))));
-        mesh.cli(0, &["group", "set", group, "--min-healthy", "1s"]).code(0);
+        wait("all members", || {
+            members().filter(|json| json.contains(&format!("\"members\":{nodes}")))
+        });
+        mesh.cli(0, &["group", "set", group, "--min-healthy", "1s"]).assert_code(0);
     }
     mesh
 }
 
-fn shell(mesh: &Mesh, script: &str) -> String {
-    run(&mut mesh.shell(0, &format!("set -e; {{ {script}; }} 2>&1"))).code(0).stdout
+fn shell(mesh: &TestMesh, script: &str) -> String {
+    run(&mut mesh.shell(0, &format!("set -e; {{ {script}; }} 2>&1"))).assert_code(0).stdout
 }
 
 /// Deploys a site whose probe passes while the file `GROUP-is-up` exists, or the release has a file `up`.
-fn deploy(mesh: &Mesh, group: &str, version: &str, more: &str) -> String {
+fn deploy(mesh: &TestMesh, group: &str, version: &str, more: &str) -> String {
     let up = mesh.dir().join(format!("{group}-is-up"));
     let ready = format!(
         "[ready]\ncommand = ['sh', '-c', 'test -e {} -o -e up']\ninterval = '200ms'",
@@ -113,15 +116,15 @@ fn the_only_server_of_a_site_switches_its_files_and_its_worker_without_downtime(
     let first = deploy(&mesh, "shop", "v1", &worker);
     assert_eq!(shell(&mesh, "cat shop-0/assets/old.js seen"), "oldv1");
     assert_eq!(shell(&mesh, "ls shop-0/assets"), "old.js\nv1.js\n");
-    let said = first + &deploy(&mesh, "shop", "v2", &worker);
+    let output = first + &deploy(&mesh, "shop", "v2", &worker);
     assert_eq!(shell(&mesh, "rm -r shop; cat shop-0/public/link seen"), "v2v2");
-    let said = said + &shell(&mesh, "baton rollback -g shop");
+    let output = output + &shell(&mesh, "baton rollback -g shop");
     assert_eq!(shell(&mesh, "cat shop-0/public/link seen"), "v1v1");
-    assert!(["downtime", "restart", "blocked"].iter().all(|it| !said.contains(it)), "{said}");
+    assert!(["downtime", "restart", "blocked"].iter().all(|it| !output.contains(it)), "{output}");
 }
 
 #[test]
-fn a_site_that_is_down_holds_up_neither_its_neighbor_nor_its_own_next_release() {
+fn down_site_blocks_neither_other_sites_nor_its_next_release() {
     let mesh = with_sites(2, &["shop", "blog"]);
     shell(&mesh, "touch shop-is-up blog-is-up");
     deploy(&mesh, "shop", "v1", "");
@@ -129,18 +132,19 @@ fn a_site_that_is_down_holds_up_neither_its_neighbor_nor_its_own_next_release() 
     shell(&mesh, "rm blog-is-up");
     wait("the blog is down", || {
         let status = mesh.cli(0, &["status"]).stdout;
-        (status.lines().filter(|it| it.contains("blog") && it.contains("not ready")).count() > 0)
-            .then_some(())
+        (status.lines().filter(|line| line.contains("blog") && line.contains("not ready")).count()
+            > 0)
+        .then_some(())
     });
-    let said = deploy(&mesh, "shop", "v2", "");
-    assert!(said.contains("done: 2 of 2 on v2"), "{said}");
+    let output = deploy(&mesh, "shop", "v2", "");
+    assert!(output.contains("done: 2 of 2 on v2"), "{output}");
     shell(&mesh, "touch blog/up");
     deploy(&mesh, "blog", "v2", "");
     assert_eq!(shell(&mesh, "cat shop-?/index.html blog-?/index.html"), "v2v2v2v2");
 }
 
 #[test]
-fn status_names_a_file_that_the_scrub_has_found_until_it_is_restored() {
+fn status_reports_a_modified_file_until_it_is_restored() {
     let mut mesh = with_sites(1, &["site"]);
     shell(
         &mesh,
@@ -148,7 +152,7 @@ fn status_names_a_file_that_the_scrub_has_found_until_it_is_restored() {
         baton group set site --allow-downtime; baton deploy ./site -g site
         chmod u+w site-0/index.html; printf wrong >site-0/index.html; baton release scrub",
     );
-    let is_named = |mesh: &Mesh, command: &str| {
+    let is_named = |mesh: &TestMesh, command: &str| {
         mesh.cli(0, &[command]).stdout.contains("site-0/index.html differs from its release")
     };
     wait("the problem", || is_named(&mesh, "status").then_some(()));

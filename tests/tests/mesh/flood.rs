@@ -4,5 +4,5 @@ use std::time::Duration;
 
 #[test]
 fn a_flood_of_connections_disturbs_no_member() {
-    println!("{}", baton_tests::flood::withstand(Duration::from_secs(10)));
+    println!("{}", baton_tests::flood::assert_withstands_flood(Duration::from_secs(10)));
 }

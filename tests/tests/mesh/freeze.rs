@@ -1,7 +1,7 @@
 //! Times at which a group takes no new release.
 
 use baton_tests::guide::exact_steps;
-use baton_tests::mesh::Mesh;
+use baton_tests::mesh::TestMesh;
 
 const GATES: &str = include_str!("../../steps/gates.txt");
 const OPERATION: &str = include_str!("../../steps/operation.txt");
@@ -10,42 +10,42 @@ const OPERATION: &str = include_str!("../../steps/operation.txt");
 const ALWAYS: &str = "Fri 15:00..Mon 08:00,Mon 08:00..Fri 15:00";
 
 #[test]
-fn a_freeze_window_holds_back_new_releases_and_stages_but_not_the_way_back() {
-    let mut mesh = Mesh::start(2, "1");
+fn freeze_window_blocks_new_releases_and_stages_but_not_rollbacks() {
+    let mut mesh = TestMesh::start(2, "1");
     mesh.add_config(1, "[gates.errors]\ncommand = ['true']\n");
     let set = |options: &[&str]| mesh.cli(0, &[&["group", "set", "web"], options].concat());
-    let rollout = |words: &[&str]| mesh.cli(0, &[&["rollout"], words, &["-g", "web"]].concat());
+    let rollout = |args: &[&str]| mesh.cli(0, &[&["rollout"], args, &["-g", "web"]].concat());
     let deploy = |version: &str, options: &[&str]| {
         let source = mesh.release(version, "");
         mesh.cli(0, &[&["deploy", &source, "-g", "web", "--version", version], options].concat())
     };
     mesh.deploy("v1");
-    assert!(set(&["--freeze", "weekend"]).code(2).stderr.contains("Fri 15:00..Mon 08:00"));
-    assert!(set(&["--time-zone", "Berlin"]).code(2).stderr.contains("list-timezones"));
+    assert!(set(&["--freeze", "weekend"]).assert_code(2).stderr.contains("Fri 15:00..Mon 08:00"));
+    assert!(set(&["--time-zone", "Berlin"]).assert_code(2).stderr.contains("list-timezones"));
 
-    let [ask_a_person] = exact_steps(GATES, "By a person");
-    ask_a_person.run_in(&mesh).code(0);
-    assert!(deploy("v2", &[]).code(4).stdout.contains("baton rollout promote -g web"));
+    let [require_approval] = exact_steps(GATES, "By a person");
+    require_approval.run_in_mesh(&mesh).assert_code(0);
+    assert!(deploy("v2", &[]).assert_code(4).stdout.contains("baton rollout promote -g web"));
     let [freeze] = exact_steps(OPERATION, "Freeze windows");
-    freeze.run_in(&mesh).code(0);
+    freeze.run_in_mesh(&mesh).assert_code(0);
     let status = mesh.cli(0, &["status"]).stdout;
     for window in ["Fri 15:00..Mon 08:00", "2030-12-24 00:00..2031-01-02 08:00"] {
         assert!(status.contains(&format!("{window} (Europe/Berlin)")), "{status}");
     }
-    set(&["--gates", "none", "--freeze", ALWAYS, "--time-zone", "Europe/Berlin"]).code(0);
-    rollout(&["resume"]).code(0);
-    let paused = rollout(&["status", "--wait"]).code(4).stdout;
+    set(&["--gates", "none", "--freeze", ALWAYS, "--time-zone", "Europe/Berlin"]).assert_code(0);
+    rollout(&["resume"]).assert_code(0);
+    let paused = rollout(&["status", "--wait"]).assert_code(4).stdout;
     assert!(paused.contains("(Europe/Berlin) has begun"), "{paused}");
-    rollout(&["promote"]).code(0);
-    rollout(&["status", "--wait"]).code(0);
+    rollout(&["promote"]).assert_code(0);
+    rollout(&["status", "--wait"]).assert_code(0);
 
-    assert!(deploy("v3", &[]).code(8).stderr.contains("--ignore-freeze"));
-    mesh.cli(1, &["plan", "v3", "-g", "web"]).code(8);
+    assert!(deploy("v3", &[]).assert_code(8).stderr.contains("--ignore-freeze"));
+    mesh.cli(1, &["plan", "v3", "-g", "web"]).assert_code(8);
     mesh.assert_version("v2");
-    rollout(&["rollback"]).code(0);
+    rollout(&["rollback"]).assert_code(0);
     mesh.assert_version("v1");
-    deploy("v3", &["--ignore-freeze"]).code(0);
-    assert!(mesh.cli(0, &["audit"]).code(0).stdout.contains("ignore freeze windows"));
-    set(&["--freeze", "none"]).code(0);
+    deploy("v3", &["--ignore-freeze"]).assert_code(0);
+    assert!(mesh.cli(0, &["audit"]).assert_code(0).stdout.contains("ignore freeze windows"));
+    set(&["--freeze", "none"]).assert_code(0);
     mesh.deploy("v4");
 }

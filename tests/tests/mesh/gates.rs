@@ -4,12 +4,12 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use baton_tests::binaries::ExitOutput;
 use baton_tests::guide::command;
 use baton_tests::haproxy;
-use baton_tests::mesh::{Mesh, Plan};
-use baton_tests::programs::Ended;
+use baton_tests::load_test::LoadTest;
+use baton_tests::mesh::{MeshOptions, TestMesh};
 use baton_tests::prometheus::{self, Prometheus};
-use baton_tests::trial::Trial;
 
 const GUIDE: &str = include_str!("../../steps/gates.txt");
 
@@ -25,9 +25,9 @@ fn gate(name: &str, server: &str, query: &str, requests: &str) -> String {
 }
 
 #[test]
-fn only_one_finite_number_after_enough_requests_is_a_result() {
+fn gate_decides_only_on_one_finite_value_after_enough_requests() {
     let Some(program) = prometheus::find() else { return };
-    let mut mesh = Mesh::start(2, "1");
+    let mut mesh = TestMesh::start(2, "1");
     let prometheus = Prometheus::start(&program, mesh.dir(), &[]);
     let (server, enough) = (prometheus.address(), "vector(100)");
     let two = r#"vector(1) or label_replace(vector(2), "a", "b", "", "")"#;
@@ -48,27 +48,27 @@ fn only_one_finite_number_after_enough_requests_is_a_result() {
         .collect();
     mesh.add_config(1, &all);
     for (name, .., code, expected) in cases {
-        let said = mesh.cli(1, &["gate", name, "-g", "web"]).code(code).stdout;
-        assert!(said.contains(expected), "{name}: {said}");
+        let output = mesh.cli(1, &["gate", name, "-g", "web"]).assert_code(code).stdout;
+        assert!(output.contains(expected), "{name}: {output}");
     }
-    let unknown = mesh.cli(0, &["gate", "good", "-g", "web"]).code(2).stderr;
+    let unknown = mesh.cli(0, &["gate", "good", "-g", "web"]).assert_code(2).stderr;
     assert!(unknown.contains("[gates.good]"), "{unknown}");
 }
 
 /// Sends requests one after the other while a command runs. Returns its end, the number of failed requests, and that of all.
-fn under_load(front: u16, command: impl FnOnce() -> Ended + Send) -> (Ended, u32, u32) {
-    let ask = || {
+fn under_load(front: u16, command: impl FnOnce() -> ExitOutput + Send) -> (ExitOutput, u32, u32) {
+    let send = || {
         let mut stream = TcpStream::connect(("127.0.0.1", front))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n")?;
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer)?;
-        Ok::<_, std::io::Error>(answer.ends_with(b"200"))
+        let mut response = [0; 12];
+        stream.read_exact(&mut response)?;
+        Ok::<_, std::io::Error>(response.ends_with(b"200"))
     };
     std::thread::scope(|scope| {
         let (command, mut failed, mut sent) = (scope.spawn(command), 0, 0);
         while !command.is_finished() && sent < REQUESTS_MAX {
-            failed += u32::from(!ask().unwrap_or(false));
+            failed += u32::from(!send().unwrap_or(false));
             sent += 1;
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -77,11 +77,14 @@ fn under_load(front: u16, command: impl FnOnce() -> Ended + Send) -> (Ended, u32
 }
 
 #[test]
-fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
+fn ready_but_failing_release_reaches_only_its_canary_share() {
     let (Some(program), Some(balancer)) = (prometheus::find(), haproxy::find()) else { return };
-    let mut trial = Trial::start(&balancer, Plan { nodes: 3, canary: Some(10), ..Plan::default() });
+    let mut trial = LoadTest::start(
+        &balancer,
+        MeshOptions { nodes: 3, canary: Some(10), ..MeshOptions::default() },
+    );
     let (mesh, haproxy) = (&mut trial.mesh, &mut trial.balancer.haproxy);
-    let metrics = prometheus::expose(haproxy, &balancer);
+    let metrics = prometheus::expose_metrics(haproxy, &balancer);
     let prometheus = Prometheus::start(&program, mesh.dir(), &[metrics]);
     let count = |metric: &str, labels: &str| {
         format!("sum(increase(haproxy_server_{metric}_total{{{labels}}}[${{window}}]))")
@@ -95,32 +98,32 @@ fn a_release_that_is_ready_and_answers_with_errors_reaches_only_its_share() {
     );
     let requests = count("sessions", "server=~'${servers}'");
     mesh.add_config(2, &gate("errors", &prometheus.address(), &query, &requests));
-    command(GUIDE, "baton group set").run_in(mesh).code(0);
+    command(GUIDE, "baton group set").run_in_mesh(mesh).assert_code(0);
     // The error guard would stop these releases before the gate does.
-    mesh.cli(0, &["group", "set", "web", "--soak", "3s", "--error-guard", "off"]).code(0);
+    mesh.cli(0, &["group", "set", "web", "--soak", "3s", "--error-guard", "off"]).assert_code(0);
 
     let deploy = |version: &str, mode: &str| {
         let source = mesh.release(version, mode);
         mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version])
     };
     for (version, mode) in [("v2", "errors"), ("v2b", "mute")] {
-        let (bad, failed, sent) = under_load(haproxy.front, || deploy(version, mode));
-        let bad = bad.code(3).stdout;
+        let (bad, failed, sent) = under_load(haproxy.frontend_port, || deploy(version, mode));
+        let bad = bad.assert_code(3).stdout;
         assert!(bad.contains("the gate errors failed, as n3 has measured: "), "{bad}");
         println!("{mode}: {failed} of {sent} requests have failed");
         assert!(failed > 0 && failed <= sent / 10);
     }
     mesh.assert_version("v1");
 
-    let (good, failed, _) = under_load(haproxy.front, || deploy("v3", ""));
-    good.code(0);
+    let (good, failed, _) = under_load(haproxy.frontend_port, || deploy("v3", ""));
+    good.assert_code(0);
     assert_eq!(failed, 0, "requests have failed");
     mesh.assert_version("v3");
 
     drop(prometheus);
-    let blind = deploy("v4", "").code(4).stdout;
+    let blind = deploy("v4", "").assert_code(4).stdout;
     assert!(blind.contains("does not answer") && blind.contains("rollout promote"), "{blind}");
-    mesh.cli(1, &["rollout", "promote", "-g", "web"]).code(0);
-    mesh.cli(1, &["rollout", "status", "-g", "web", "--wait"]).code(0);
+    mesh.cli(1, &["rollout", "promote", "-g", "web"]).assert_code(0);
+    mesh.cli(1, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
     mesh.assert_version("v4");
 }

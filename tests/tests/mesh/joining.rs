@@ -3,10 +3,10 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use baton_tests::binaries::{ExitOutput, baton, run, run_with_input};
 use baton_tests::mesh::wait;
 use baton_tests::namespace::Namespace;
 use baton_tests::ports::free_port;
-use baton_tests::programs::{Ended, baton, run, run_with_input};
 use serde_json::Value;
 
 /// Server whose configuration has nothing that a test does not need.
@@ -32,14 +32,14 @@ impl<'a> Server<'a> {
         command
     }
 
-    fn cli(&self, arguments: &[&str]) -> Ended {
+    fn cli(&self, arguments: &[&str]) -> ExitOutput {
         run(&mut self.command(arguments))
     }
 
     fn json(&self, command: &str) -> Option<Value> {
-        let words: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
-        let ended = self.cli(&words);
-        (ended.code == 0).then(|| serde_json::from_str(&ended.stdout).ok())?
+        let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+        let output = self.cli(&args);
+        (output.code == 0).then(|| serde_json::from_str(&output.stdout).ok())?
     }
 
     /// Starts the daemon, which listens on every address.
@@ -52,7 +52,7 @@ impl<'a> Server<'a> {
         self.daemon = Some(command.spawn().unwrap());
     }
 
-    fn join(&self, token: &str) -> Ended {
+    fn join(&self, token: &str) -> ExitOutput {
         run_with_input(&mut self.command(&["join"]), token)
     }
 
@@ -65,7 +65,7 @@ impl<'a> Server<'a> {
 
     fn founder(namespace: Option<&'a Namespace>) -> Self {
         let mut founder = Self::new(namespace);
-        founder.cli(&["init", "acme"]).code(0);
+        founder.cli(&["init", "acme"]).assert_code(0);
         founder.start("web1");
         wait("the founder", || founder.json("status")?["node"].is_string().then_some(()));
         founder
@@ -83,14 +83,14 @@ impl Drop for Server<'_> {
 }
 
 #[test]
-fn a_token_of_the_default_configuration_leads_other_machines_to_the_mesh() {
+fn default_token_has_an_address_that_other_machines_can_reach() {
     let Some(namespace) = Namespace::new() else { return };
     let founder = Server::founder(Some(&namespace));
-    let token = founder.cli(&["token"]).code(0).stdout;
+    let token = founder.cli(&["token"]).assert_code(0).stdout;
 
     let mut second = Server::new(None);
     // As an editor on Windows saves it, below an empty line.
-    second.join(&format!("\u{feff}\r\n{}\r\n", token.trim())).code(0);
+    second.join(&format!("\u{feff}\r\n{}\r\n", token.trim())).assert_code(0);
     second.start("web2");
     wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
     let nodes = founder.json("nodes").unwrap();
@@ -103,13 +103,13 @@ fn a_token_of_the_default_configuration_leads_other_machines_to_the_mesh() {
 }
 
 #[test]
-fn an_address_that_does_not_answer_is_named_and_a_new_token_replaces_the_old_one() {
+fn failed_join_is_explained_and_succeeds_with_a_new_token() {
     let founder = Server::founder(None);
     let nobody = format!("127.0.0.1:{}", free_port());
-    let wrong = founder.cli(&["token", "--address", &nobody]).code(0).stdout;
+    let wrong = founder.cli(&["token", "--address", &nobody]).assert_code(0).stdout;
 
     let mut second = Server::new(None);
-    second.join(&wrong).code(0);
+    second.join(&wrong).assert_code(0);
     second.start("web2");
     let sentence = format!("cannot reach {nobody}: connection refused");
     wait("the status names the address", || {
@@ -118,23 +118,23 @@ fn an_address_that_does_not_answer_is_named_and_a_new_token_replaces_the_old_one
     wait("the log does, too", || second.log().contains(&sentence).then_some(()));
     assert!(!second.log().contains('\u{1b}'), "a file gets no colors: {}", second.log());
 
-    let expired = founder.cli(&["token", "--ttl", "0s"]).code(0).stdout;
+    let expired = founder.cli(&["token", "--ttl", "0s"]).assert_code(0).stdout;
     std::thread::sleep(Duration::from_secs(2));
     second.stop();
-    second.join(&expired).code(0);
+    second.join(&expired).assert_code(0);
     second.start("web2");
     wait("the status says that the token has expired", || {
         second.cli(&["status"]).stdout.contains("has expired").then_some(())
     });
 
-    let right = founder.cli(&["token"]).code(0).stdout;
+    let right = founder.cli(&["token"]).assert_code(0).stdout;
     let file = second.dir.path().join("token");
     std::fs::write(&file, &right).unwrap();
     second.stop();
-    second.cli(&["join", "--token-file", file.to_str().unwrap()]).code(0);
+    second.cli(&["join", "--token-file", file.to_str().unwrap()]).assert_code(0);
     second.start("web2");
     wait("both are members", || (founder.json("status")?["members"] == 2).then_some(()));
     wait("the second knows", || second.log().contains("member of the mesh").then_some(()));
-    let again = second.join(&right).code(2);
+    let again = second.join(&right).assert_code(2);
     assert!(again.stderr.contains("a member of mesh acme already"), "{}", again.stderr);
 }

@@ -3,13 +3,13 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod attacks;
-mod balanced;
 mod balancer;
 mod canary;
 mod command_line;
 mod contents;
 mod credentials;
 mod demo;
+mod disk_loss;
 mod errors;
 mod files;
 mod flood;
@@ -17,8 +17,9 @@ mod follow;
 mod freeze;
 mod gates;
 mod joining;
-mod lives;
+mod machine_faults;
 mod maintenance;
+mod monitoring;
 mod older_client;
 mod other_balancers;
 mod progress;
@@ -28,6 +29,5 @@ mod repositories;
 mod rollouts;
 mod settings;
 mod side_by_side;
-mod trouble;
+mod under_load;
 mod voters;
-mod watching;

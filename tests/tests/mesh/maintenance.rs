@@ -2,26 +2,26 @@
 
 use std::process::{Child, Command, Stdio};
 
-use baton_tests::client::Client;
+use baton_tests::binaries::{ExitOutput, baton, run};
+use baton_tests::client::LoadClient;
 use baton_tests::haproxy;
-use baton_tests::mesh::{Balancer, Mesh, Plan, wait};
-use baton_tests::programs::{Ended, baton, run};
-use baton_tests::watched::Watched;
+use baton_tests::mesh::{BalancerMode, MeshOptions, TestMesh, wait};
+use baton_tests::monitored_haproxy::MonitoredHaproxy;
 
 /// Returns `baton guard` with a shell script as its command, for the daemon of a node.
-fn guard(mesh: &Mesh, at: usize, script: &str) -> Command {
+fn guard(mesh: &TestMesh, at: usize, script: &str) -> Command {
     let mut guard = Command::new(baton());
     guard.env("BATON_DATA_DIR", mesh.data_dir(at));
     guard.args(["guard", "-g", "web", "--", "sh", "-c", script]);
     guard
 }
 
-fn permits(mesh: &Mesh, at: usize) -> usize {
+fn permits(mesh: &TestMesh, at: usize) -> usize {
     wait("the permits", || Some(mesh.json(at, "permits")?.as_array()?.len()))
 }
 
 /// Starts a command under guard that lasts until the test ends it, and waits until it runs.
-fn begin_work(mesh: &Mesh, at: usize) -> Child {
+fn start_guarded_command(mesh: &TestMesh, at: usize) -> Child {
     let begun = mesh.dir().join("begun");
     let script = format!("touch {}; exec sleep 1000", begun.display());
     let child = guard(mesh, at, &script).stdin(Stdio::null()).spawn().unwrap();
@@ -30,8 +30,8 @@ fn begin_work(mesh: &Mesh, at: usize) -> Child {
 }
 
 #[test]
-fn commands_on_all_servers_at_once_and_a_rollout_take_out_one_server_at_a_time() {
-    let mesh = Mesh::start(3, "1");
+fn concurrent_guards_and_a_rollout_take_out_one_server_at_a_time() {
+    let mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
     let source = mesh.release("v2", "");
     let mut deploy = mesh.command(0, &["deploy", &source, "-g", "web", "--version", "v2"]);
@@ -56,38 +56,38 @@ fn commands_on_all_servers_at_once_and_a_rollout_take_out_one_server_at_a_time()
 }
 
 #[test]
-fn a_failed_command_keeps_its_server_out_and_every_status_says_how_to_return_it() {
-    let mut mesh = Mesh::start(3, "1");
+fn failed_guard_keeps_server_drained_and_status_shows_the_fix() {
+    let mut mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
-    let failed = run(&mut guard(&mesh, 1, "exit 100")).code(100);
+    let failed = run(&mut guard(&mesh, 1, "exit 100")).assert_code(100);
     assert!(failed.stderr.contains("baton return n2"), "{}", failed.stderr);
-    let says = |mesh: &Mesh, words: &[&str]| {
-        let Ended { stdout, .. } = mesh.cli(0, words).code(0);
+    let assert_shows_fix = |mesh: &TestMesh, args: &[&str]| {
+        let ExitOutput { stdout, .. } = mesh.cli(0, args).assert_code(0);
         assert!(stdout.contains("exit code 100") && stdout.contains("baton return n2"), "{stdout}");
     };
-    says(&mesh, &["status"]);
-    says(&mesh, &["nodes"]);
-    says(&mesh, &["permits"]);
-    mesh.kill(1);
-    mesh.up(1);
+    assert_shows_fix(&mesh, &["status"]);
+    assert_shows_fix(&mesh, &["nodes"]);
+    assert_shows_fix(&mesh, &["permits"]);
+    mesh.kill_daemon(1);
+    mesh.start_daemon(1);
     mesh.settle();
-    let waits = mesh.cli(0, &["drain", "n3", "--timeout", "3s"]).code(7);
+    let waits = mesh.cli(0, &["drain", "n3", "--timeout", "3s"]).assert_code(7);
     assert!(waits.stderr.contains("n2 is out of service"), "{}", waits.stderr);
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
-    assert!(mesh.obstacle(0).contains("baton return n2"));
-    mesh.cli(2, &["return", "n2"]).code(0);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).code(0);
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).assert_code(0);
+    assert!(mesh.wait_for_blocker(0).contains("baton return n2"));
+    mesh.cli(2, &["return", "n2"]).assert_code(0);
+    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).assert_code(0);
     assert_eq!(permits(&mesh, 0), 0);
 }
 
 #[test]
 fn the_permit_outlives_the_command_line_and_the_daemon() {
-    let mut mesh = Mesh::start(3, "1");
+    let mut mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
-    let mut guard = begin_work(&mesh, 1);
-    mesh.kill(1);
-    mesh.up(1);
+    let mut guard = start_guarded_command(&mesh, 1);
+    mesh.kill_daemon(1);
+    mesh.start_daemon(1);
     guard.kill().unwrap();
     guard.wait().unwrap();
     mesh.settle();
@@ -95,22 +95,23 @@ fn the_permit_outlives_the_command_line_and_the_daemon() {
         let status = mesh.cli(0, &["status"]).stdout;
         status.contains("when the work is over: baton return n2").then_some(())
     });
-    mesh.cli(0, &["return", "n2"]).code(0);
+    mesh.cli(0, &["return", "n2"]).assert_code(0);
     assert_eq!(permits(&mesh, 0), 0);
-    mesh.cli(0, &["drain", "n3"]).code(0);
-    mesh.cli(1, &["return", "n3"]).code(0);
+    mesh.cli(0, &["drain", "n3"]).assert_code(0);
+    mesh.cli(1, &["return", "n3"]).assert_code(0);
 }
 
 #[test]
 fn no_request_fails_while_a_command_restarts_the_service() {
     let Some(program) = haproxy::find() else { return };
-    let plan = Plan { nodes: 2, balancer: Balancer::Read, ..Plan::default() };
-    let mesh = Mesh::start_as(plan);
+    let plan =
+        MeshOptions { nodes: 2, balancer: BalancerMode::Monitored, ..MeshOptions::default() };
+    let mesh = TestMesh::start_with(plan);
     mesh.deploy("v1");
-    let balancer = Watched::start(&program, &mesh, |text| text);
-    let client = Client::start(balancer.haproxy.front, 100);
+    let balancer = MonitoredHaproxy::start(&program, &mesh, |text| text);
+    let client = LoadClient::start(balancer.haproxy.frontend_port, 100);
     let script = format!("kill -9 {}; sleep 1", mesh.service_pid(1));
-    run(&mut guard(&mesh, 1, &script)).code(0);
+    run(&mut guard(&mesh, 1, &script)).assert_code(0);
     assert_eq!(balancer.haproxy.state("n2"), "UP 100");
     let served = client.finish_after(200);
     assert_eq!(served.failed, 0, "{served:?}");

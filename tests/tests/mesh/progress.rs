@@ -2,18 +2,18 @@
 
 use std::fs::{self, File};
 
-use baton_tests::mesh::{Mesh, wait};
+use baton_tests::mesh::{TestMesh, wait};
 
 #[test]
-fn a_slow_task_is_named_and_a_second_deployment_learns_how_to_wait_for_it() {
-    let mesh = Mesh::start(2, "1");
+fn slow_task_is_reported_and_second_deploy_suggests_waiting() {
+    let mesh = TestMesh::start(2, "1");
     mesh.deploy("v1");
     let [output, end] = ["output", "end"].map(|name| mesh.dir().join(name));
     let task = format!(
         "[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', 'until [ -e {} ]; do sleep 0.1; done']\n",
         end.display()
     );
-    let source = mesh.release_with("v2", &task);
+    let source = mesh.release_with_drain("v2", &task);
     let mut deploy = mesh.command(0, &["deploy", &source, "-g", "web", "--version", "v2"]);
     let mut first = deploy.stdout(File::create(&output).unwrap()).spawn().unwrap();
     wait("a line about the task", || {
@@ -22,7 +22,8 @@ fn a_slow_task_is_named_and_a_second_deployment_learns_how_to_wait_for_it() {
         fs::read_to_string(&output).unwrap().lines().any(names_it).then_some(())
     });
 
-    let advice = mesh.cli(0, &["deploy", &mesh.release("v3", ""), "-g", "web"]).code(5).stderr;
+    let advice =
+        mesh.cli(0, &["deploy", &mesh.release("v3", ""), "-g", "web"]).assert_code(5).stderr;
     assert!(advice.contains("baton rollout show -g web --wait"), "{advice}");
 
     fs::write(end, "").unwrap();

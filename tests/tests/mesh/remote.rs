@@ -1,6 +1,6 @@
 //! Deployments by a machine outside the mesh, such as a CI runner.
 
-mod own_work;
+mod permissions;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -12,30 +12,30 @@ use baton_node::server::remote;
 use baton_rollout::cluster::command::{ClusterCommand as LogCommand, NewRollout, RolloutDirection};
 use baton_rollout::cluster::log_access::LogAccessPass;
 use baton_rollout::cluster::signed_command::{CommandEnvelope, ExternallySignedCommand};
-use baton_tests::mesh::{Mesh, wait};
+use baton_tests::binaries::{ExitOutput, baton, run};
+use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::ports::free_port;
-use baton_tests::programs::{Ended, baton, run};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Mesh whose second node accepts deployments from outside, on this address. That node has no key for orders.
-pub(crate) fn open_mesh() -> (Mesh, String) {
-    let mut mesh = Mesh::start(3, "1");
+pub(crate) fn start_remote_mesh() -> (TestMesh, String) {
+    let mut mesh = TestMesh::start(3, "1");
     let address = format!("127.0.0.1:{}", free_port());
-    mesh.kill(1);
+    mesh.kill_daemon(1);
     std::fs::remove_file(mesh.data_dir(1).join("signing.key")).unwrap();
     mesh.launch(1, Command::new(baton()).env("BATON_REMOTE_LISTEN", &address));
     mesh.settle();
     (mesh, address)
 }
 
-pub(crate) fn new_key(mesh: &Mesh, name: &str, service: &str, group: &str) -> String {
+pub(crate) fn new_key(mesh: &TestMesh, name: &str, service: &str, group: &str) -> String {
     let create = ["credential", "new", name, "--service", service, "--deploy", group];
-    mesh.cli(0, &create).code(0).stdout.trim().to_owned()
+    mesh.cli(0, &create).assert_code(0).stdout.trim().to_owned()
 }
 
 /// Runs a command as a CI job does: with the key in a variable.
-fn job(key: &str, address: &str, arguments: &[&str]) -> Ended {
+fn run_job(key: &str, address: &str, arguments: &[&str]) -> ExitOutput {
     run(&mut job_command(key, address, arguments))
 }
 
@@ -50,29 +50,29 @@ fn job_command(key: &str, address: &str, arguments: &[&str]) -> Command {
 }
 
 fn commit(source: &str) {
-    for words in [
+    for args in [
         &["init", "--quiet"][..],
         &["add", "."],
         &["-c", "user.name=Ann", "-c", "user.email=a@example.org", "commit", "-qm", "Change"],
     ] {
-        run(Command::new("git").arg("-C").arg(source).args(words)).code(0);
+        run(Command::new("git").arg("-C").arg(source).args(args)).assert_code(0);
     }
 }
 
 #[test]
-fn a_ci_job_uploads_only_what_is_new_and_goes_back_by_running_again() {
-    let (mesh, address) = open_mesh();
+fn ci_job_uploads_only_new_chunks_and_rolls_back_when_rerun() {
+    let (mesh, address) = start_remote_mesh();
     let key = new_key(&mesh, "github", "web", "web");
     let deploy = |version: &str, mode: &str| {
         let source = mesh.release(version, mode);
         if !Path::new(&source).join(".git").exists() {
             commit(&source);
         }
-        job(&key, &address, &["deploy", &source, "-g", "web", "--version", version])
+        run_job(&key, &address, &["deploy", &source, "-g", "web", "--version", version])
     };
-    let first = deploy("v1", "").code(0).stdout;
+    let first = deploy("v1", "").assert_code(0).stdout;
     mesh.assert_version("v1");
-    let second = deploy("v2", "").code(0).stdout;
+    let second = deploy("v2", "").assert_code(0).stdout;
     mesh.assert_version("v2");
     let sent = |text: &str| {
         text.lines().find_map(|line| line.split("uploading ").nth(1)).unwrap().to_owned()
@@ -81,46 +81,46 @@ fn a_ci_job_uploads_only_what_is_new_and_goes_back_by_running_again() {
 
     // Another build of the same commit differs, and is not a new release.
     std::fs::write(Path::new(&mesh.release("v1", "")).join("built-at"), "later").unwrap();
-    let again = deploy("v1", "").code(0).stdout;
+    let again = deploy("v1", "").assert_code(0).stdout;
     assert!(again.contains("release web v1 is in the mesh already"), "{again}");
     mesh.assert_version("v1");
 
-    let bad = deploy("v3", "unready").code(3);
+    let bad = deploy("v3", "unready").assert_code(3);
     assert!(bad.stdout.contains("rolled back") || bad.stdout.contains("back"), "{bad:?}");
     mesh.assert_version("v1");
-    let audit = mesh.cli(0, &["audit"]).code(0).stdout;
+    let audit = mesh.cli(0, &["audit"]).assert_code(0).stdout;
     assert!(audit.contains("github"), "{audit}");
 
-    let refused = job(&key, &address, &["status"]).code(2).stderr;
+    let refused = run_job(&key, &address, &["status"]).assert_code(2).stderr;
     assert!(refused.contains("can only deploy"), "{refused}");
     let stranger = mesh.dir().join("other");
-    run(Command::new(baton()).args(["init", "other", "--data-dir"]).arg(&stranger)).code(0);
+    run(Command::new(baton()).args(["init", "other", "--data-dir"]).arg(&stranger)).assert_code(0);
     let foreign = std::fs::read_to_string(stranger.join("signing.key")).unwrap();
-    let refused = job(&foreign, &address, &["deploy", "v1", "-g", "web"]);
+    let refused = run_job(&foreign, &address, &["deploy", "v1", "-g", "web"]);
     assert!(refused.stderr.contains("this mesh does not know the key"), "{refused:?}");
-    mesh.cli(0, &["credential", "revoke", "github"]).code(0);
+    mesh.cli(0, &["credential", "revoke", "github"]).assert_code(0);
     let refused = wait("the key is revoked everywhere", || {
-        let ended = deploy("v2", "");
-        (ended.code != 0).then_some(ended.stderr)
+        let output = deploy("v2", "");
+        (output.code != 0).then_some(output.stderr)
     });
     assert!(refused.contains("the key github was revoked"), "{refused}");
 }
 
 #[test]
-fn a_second_build_of_a_commit_deploys_the_first_one_also_without_git() {
-    let (mesh, address) = open_mesh();
+fn second_build_of_a_commit_reuses_the_first_even_without_git() {
+    let (mesh, address) = start_remote_mesh();
     let (key, source) = (new_key(&mesh, "circleci", "web", "web"), mesh.release("v1", ""));
     let build = |time: &str, variable: &str, commit: &str| {
         std::fs::write(Path::new(&source).join("built-at"), time).unwrap();
-        let words = ["deploy", &source, "-g", "web", "--version", "v1"];
-        run(job_command(&key, &address, &words).env("PATH", "/nonexistent").env(variable, commit))
+        let args = ["deploy", &source, "-g", "web", "--version", "v1"];
+        run(job_command(&key, &address, &args).env("PATH", "/nonexistent").env(variable, commit))
     };
     let (commit, other) = ("c0ffee00".repeat(5), "decade00".repeat(5));
-    build("10:00", "CIRCLE_SHA1", &commit).code(0);
+    build("10:00", "CIRCLE_SHA1", &commit).assert_code(0);
     assert_eq!(mesh.json(0, "release list").unwrap()[0]["origin"]["commit"], commit.as_str());
-    let again = build("11:00", "CI_COMMIT_SHA", &commit).code(0).stdout;
+    let again = build("11:00", "CI_COMMIT_SHA", &commit).assert_code(0).stdout;
     assert!(again.contains("from another build of this commit"), "{again}");
-    let refused = build("12:00", "CIRCLE_SHA1", &other).code(2).stderr;
+    let refused = build("12:00", "CIRCLE_SHA1", &other).assert_code(2).stderr;
     assert!(refused.contains("other contents"), "{refused}");
 }
 
@@ -138,12 +138,13 @@ impl Drop for Daemon {
 /// that are made there.
 #[test]
 fn a_ci_job_deploys_through_a_witness() {
-    let mesh = Mesh::start(2, "1");
+    let mesh = TestMesh::start(2, "1");
     let (directory, address) = (mesh.dir().join("lb"), format!("127.0.0.1:{}", free_port()));
     std::fs::create_dir(&directory).unwrap();
     let founder = std::fs::read_to_string(mesh.data_dir(0).join("baton.toml")).unwrap();
     let listen = founder.lines().find_map(|line| line.strip_prefix("listen = ")).unwrap();
-    let token = mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).code(0).stdout;
+    let token =
+        mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).assert_code(0).stdout;
     std::fs::write(directory.join("token"), token).unwrap();
     let mut witness = Command::new(baton());
     witness.args(["node", "--witness", "--name", "lb", "--agent-check", "off"]);
@@ -156,7 +157,7 @@ fn a_ci_job_deploys_through_a_witness() {
     let key = new_key(&mesh, "github", "web", "web");
     let source = mesh.release("v1", "");
     let deploy = ["deploy", &source, "-g", "web", "--version", "v1", "--timeout", "30s"];
-    job(&key, &address, &deploy).code(0);
+    run_job(&key, &address, &deploy).assert_code(0);
     mesh.assert_version("v1");
 }
 
@@ -175,7 +176,7 @@ impl Thief {
 
     /// Sends a request, and returns the kind and the text of the refusal, or the answer if there is none.
     fn call(&self, method: &str, path: &str, body: &[u8]) -> Result<Value, String> {
-        let answer = self.runtime.block_on(async {
+        let response = self.runtime.block_on(async {
             let (_, mut stream) = baton_host::connection::connect(&self.address, &self.signer).await.unwrap();
             let head = format!(
                 "{method} {path} HTTP/1.1\r\nhost: baton\r\ncontent-type: application/json\r\nconnection: close\r\n\
@@ -184,11 +185,11 @@ impl Thief {
             );
             stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
             stream.flush().await.unwrap();
-            let mut answer = Vec::new();
-            let _ = stream.read_to_end(&mut answer).await;
-            String::from_utf8(answer).unwrap()
+            let mut response = Vec::new();
+            let _ = stream.read_to_end(&mut response).await;
+            String::from_utf8(response).unwrap()
         });
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         let body: Value = serde_json::from_str(body).unwrap();
         match head.starts_with("HTTP/1.1 200") {
             true => Ok(body),
@@ -199,9 +200,9 @@ impl Thief {
 
 #[test]
 fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
-    let (mesh, address) = open_mesh();
+    let (mesh, address) = start_remote_mesh();
     mesh.deploy("v1");
-    mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).code(0);
+    mesh.cli(0, &["group", "set", "db", "--max-unavailable", "1"]).assert_code(0);
     let thief = Thief::new(&new_key(&mesh, "github", "web", "web"), &address);
     for call in baton_node::server::endpoints() {
         let path = call.path.replace("{group}", "db").replace("{name}", "n3");
@@ -214,12 +215,12 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let source = mesh.release("v2", "");
     let file = mesh.dir().join("billing.release").display().to_string();
     let sign = ["sign", &source, "--service", "billing", "--version", "v2", "--to", &file];
-    run(Command::new(baton()).env("BATON_KEY", billing).args(sign)).code(0);
+    run(Command::new(baton()).env("BATON_KEY", billing).args(sign)).assert_code(0);
     let release = std::fs::read(file).unwrap();
 
     let status = mesh.json(1, "status").unwrap();
     let by: NodeId = status["id"].as_str().unwrap().parse().unwrap();
-    let order = |command| {
+    let sign_command = |command| {
         let mesh = thief.signer.credential().mesh;
         let (request, after) = (1 << 63, LogIndex(1));
         let statement = codec::encode(&CommandEnvelope { mesh, by, request, after, command });
@@ -237,10 +238,10 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         skips_guard: false,
         allow_downtime: false,
     };
-    let orders = [
-        order(LogCommand::CreateRollout(deploy)),
-        order(LogCommand::Remove { node: by, person: String::new() }),
-        order(LogCommand::Live { incarnation: baton_base::id::Incarnation(9) }),
+    let commands = [
+        sign_command(LogCommand::CreateRollout(deploy)),
+        sign_command(LogCommand::Remove { node: by, person: String::new() }),
+        sign_command(LogCommand::Live { incarnation: baton_base::id::Incarnation(9) }),
     ];
     let to_db = serde_json::to_vec(&json!({"group": "db", "release": "v1", "person": ""})).unwrap();
     let abort = br#"{"order": "abort", "person": ""}"#;
@@ -252,7 +253,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
             "/v1/member" => continue,
             "/v1/offers" | "/v1/releases" => vec![&release],
             "/v1/plan" | "/v1/drafts" => vec![&to_db],
-            "/v1/orders" => orders.iter().map(Vec::as_slice).collect(),
+            "/v1/orders" => commands.iter().map(Vec::as_slice).collect(),
             "/v1/rollouts/{group}"
             | "/v1/groups/{group}/sites"
             | "/v1/groups/{group}/rollouts"
@@ -266,9 +267,9 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         let path = call.path.replace("{group}", "db").replace("{name}", "n2");
         for body in bodies {
             let refused = thief.call(call.method.as_str(), &path, body);
-            let why = refused.expect_err(&path);
+            let error = refused.expect_err(&path);
             let reasons = ["may sign releases of web", "has not drafted", "lacks the right"];
-            assert!(reasons.iter().any(|reason| why.contains(reason)), "{path}: {why}");
+            assert!(reasons.iter().any(|reason| error.contains(reason)), "{path}: {error}");
         }
     }
     mesh.assert_version("v1");
@@ -276,8 +277,8 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
 }
 
 #[test]
-fn releases_that_begin_at_once_get_different_versions() {
-    let (mesh, address) = open_mesh();
+fn concurrent_releases_get_different_versions() {
+    let (mesh, address) = start_remote_mesh();
     let key = new_key(&mesh, "github", "web", "web");
     let sources = ["a", "b", "c", "d", "e", "f"].map(|name| mesh.release(name, ""));
     let commands = sources.iter().enumerate().map(|(number, source)| match number % 2 {
@@ -288,8 +289,8 @@ fn releases_that_begin_at_once_get_different_versions() {
         for mut command in commands {
             // A release that was made later may have overtaken this one in the queue.
             scope.spawn(move || {
-                let ended = run(&mut command);
-                assert!(ended.code == 0 || ended.stderr.contains("is not newer"), "{ended:?}");
+                let output = run(&mut command);
+                assert!(output.code == 0 || output.stderr.contains("is not newer"), "{output:?}");
             });
         }
     });

@@ -1,20 +1,20 @@
 //! Commands that are sent twice.
 
-use baton_tests::mesh::Mesh;
-use baton_tests::programs::{Ended, run, service};
+use baton_tests::binaries::{ExitOutput, run, testd_binary};
+use baton_tests::mesh::TestMesh;
 
-use crate::remote::{new_key, open_mesh};
-use crate::settings::value;
+use crate::remote::{new_key, start_remote_mesh};
+use crate::settings::service_key_value;
 
-fn typed(mesh: &Mesh, line: &str) -> Ended {
+fn run_shell(mesh: &TestMesh, line: &str) -> ExitOutput {
     eprintln!("$ {line}");
     run(mesh.shell(0, line).current_dir(mesh.dir()))
 }
 
 /// Writes a release that counts its starts, and does not start while the file `hold` exists.
-fn put_release(mesh: &Mesh, version: &str, more: &str) {
+fn put_release(mesh: &TestMesh, version: &str, more: &str) {
     let (source, dir, service) =
-        (mesh.release(version, ""), mesh.dir().display(), service().display());
+        (mesh.release(version, ""), mesh.dir().display(), testd_binary().display());
     let script = format!(
         "echo >>{dir}/starts; while [ -e {dir}/hold ]; do sleep 0.1; done; exec {service} $1"
     );
@@ -25,16 +25,17 @@ fn put_release(mesh: &Mesh, version: &str, more: &str) {
 }
 
 #[test]
-fn each_command_that_starts_a_rollout_ends_as_if_it_was_sent_once() {
-    let (mesh, address) = open_mesh();
+fn repeating_a_command_starts_only_one_rollout() {
+    let (mesh, address) = start_remote_mesh();
     let remote =
         format!("BATON_KEY={} baton --remote {address}", new_key(&mesh, "ci", "web", "web"));
     ["v1", "v2", "v3", "v4", "other"].iter().for_each(|version| put_release(&mesh, version, ""));
-    typed(&mesh, "baton group create web --servers n1,n2,n3").code(0);
+    run_shell(&mesh, "baton group create web --servers n1,n2,n3").assert_code(0);
     mesh.settle();
-    typed(&mesh, "baton deploy ./source-v1 --version v1 && echo KEY=b >variables").code(0);
+    run_shell(&mesh, "baton deploy ./source-v1 --version v1 && echo KEY=b >variables")
+        .assert_code(0);
     let rollouts = || {
-        let listed = typed(&mesh, "baton rollout list -o json").code(0).stdout;
+        let listed = run_shell(&mesh, "baton rollout list -o json").assert_code(0).stdout;
         let listed: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
         Vec::from_iter(listed.iter().map(|rollout| rollout["id"].as_str().unwrap().to_owned()))
     };
@@ -55,30 +56,30 @@ fn each_command_that_starts_a_rollout_ends_as_if_it_was_sent_once() {
         ("baton group set web --var color=red", 3, "v4", None),
     ] {
         let before = rollouts();
-        typed(&mesh, &format!("rm starts && touch hold && {command} --no-wait")).code(0);
+        run_shell(&mesh, &format!("rm starts && touch hold && {command} --no-wait")).assert_code(0);
         // The second command waits for the rollout, and one with another goal is refused.
-        typed(&mesh, &format!("{command} --timeout 1s")).code(7);
-        typed(&mesh, "baton deploy ./source-other").code(5);
+        run_shell(&mesh, &format!("{command} --timeout 1s")).assert_code(7);
+        run_shell(&mesh, "baton deploy ./source-other").assert_code(5);
         if command.contains("rollback") {
-            let shown = typed(&mesh, "baton rollout show -o json").stdout;
+            let shown = run_shell(&mesh, "baton rollout show -o json").stdout;
             assert!(
                 !shown.contains("\"rollback\""),
                 "the page offers to reverse a rollback: {shown}"
             );
         }
-        typed(&mesh, "rm hold && baton rollout show --wait").code(0);
+        run_shell(&mesh, "rm hold && baton rollout show --wait").assert_code(0);
         assert_eq!(rollouts()[1], before[0], "{command}");
         assert_eq!(std::fs::read(mesh.dir().join("starts")).unwrap().len(), starts, "{command}");
         mesh.assert_version(version);
-        (0..3).for_each(|at| assert_eq!(value(&mesh, at).as_deref(), key, "{command}"));
+        (0..3).for_each(|at| assert_eq!(service_key_value(&mesh, at).as_deref(), key, "{command}"));
     }
-    typed(&mesh, "baton drain n3 && baton drain n3 && baton return n3").code(0);
+    run_shell(&mesh, "baton drain n3 && baton drain n3 && baton return n3").assert_code(0);
 }
 
 #[test]
-fn a_rollout_that_a_task_has_paused_takes_a_corrected_variable() {
-    let mesh = Mesh::start(3, "1");
-    typed(&mesh, "baton group create web --servers n1,n2,n3").code(0);
+fn rollout_paused_by_a_task_uses_a_corrected_variable() {
+    let mesh = TestMesh::start(3, "1");
+    run_shell(&mesh, "baton group create web --servers n1,n2,n3").assert_code(0);
     mesh.settle();
     for (version, retry) in [
         ("v1", "baton deploy ./source-v1 --version v1"),
@@ -90,19 +91,22 @@ fn a_rollout_that_a_task_has_paused_takes_a_corrected_variable() {
             version,
             "[[task]]\nname = 'migrate'\ncommand = ['sh', '-c', 'printenv KEY | grep -xf VERSION']\n",
         );
-        typed(&mesh, &format!("baton deploy ./source-{version} --version {version}")).code(4);
-        let said = typed(&mesh, &format!("printf {version} | baton env set KEY")).code(0).stdout;
-        assert!(said.contains(&format!("baton deploy {version} -g web")), "{said}");
-        typed(&mesh, retry).code(0);
+        run_shell(&mesh, &format!("baton deploy ./source-{version} --version {version}"))
+            .assert_code(4);
+        let output = run_shell(&mesh, &format!("printf {version} | baton env set KEY"))
+            .assert_code(0)
+            .stdout;
+        assert!(output.contains(&format!("baton deploy {version} -g web")), "{output}");
+        run_shell(&mesh, retry).assert_code(0);
         mesh.assert_version(version);
-        (0..3).for_each(|at| assert_eq!(value(&mesh, at).as_deref(), Some(version)));
+        (0..3).for_each(|at| assert_eq!(service_key_value(&mesh, at).as_deref(), Some(version)));
     }
     for command in [
         "echo MODE=development | baton env import --no-restart",
         "baton env list",
         "baton plan ./source-v3",
     ] {
-        let said = typed(&mesh, &format!("{command} 2>&1")).code(0).stdout;
-        assert!(said.contains("MODE overrides that in baton.toml"), "{said}");
+        let output = run_shell(&mesh, &format!("{command} 2>&1")).assert_code(0).stdout;
+        assert!(output.contains("MODE overrides that in baton.toml"), "{output}");
     }
 }

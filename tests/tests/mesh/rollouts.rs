@@ -4,95 +4,96 @@ use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
 
-use baton_tests::mesh::{Mesh, wait};
-use baton_tests::prober::{Prober, pid, probe};
-use baton_tests::processes::Part;
-use baton_tests::upkeep::Held;
+use baton_tests::mesh::{TestMesh, wait};
+use baton_tests::prober::{PortProber, pid, probe};
+use baton_tests::processes::ProcessRole;
+use baton_tests::resource_usage::ResourceUsage;
 
 #[test]
 fn an_upgrade_takes_down_one_at_a_time_and_reaches_all() {
-    let mesh = Mesh::start(5, "1");
+    let mesh = TestMesh::start(5, "1");
     mesh.deploy("v1");
-    let prober = Prober::start(&mesh.ports());
+    let prober = PortProber::start(&mesh.ports());
     mesh.deploy("v2");
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 1, "{seen:?}");
-    assert_eq!(seen.ever_down, 5, "each was restarted once: {seen:?}");
+    let downtime = prober.finish();
+    assert_eq!(downtime.max_down, 1, "{downtime:?}");
+    assert_eq!(downtime.ever_down, 5, "each was restarted once: {downtime:?}");
 }
 
 #[test]
-fn a_way_back_to_a_release_that_no_server_has_is_refused_at_once_until_it_is_seeded_again() {
-    let mesh = Mesh::start(2, "1");
+fn rollback_to_a_deleted_release_is_rejected_until_it_is_reseeded() {
+    let mesh = TestMesh::start(2, "1");
     for version in 1..=7 {
         mesh.deploy(&format!("v{version}"));
     }
     let back = |to: &str| mesh.cli(1, &["rollout", "rollback", "-g", "web", "--to", to]);
-    let refused = back("v1").code(2);
-    let held = "no server has v1 any more; web can go back to v6, v5, v4, v3, v2.";
-    assert!(refused.stderr.contains(held), "{}", refused.stderr);
-    let refused = mesh.cli(0, &["deploy", "v1", "-g", "web"]).code(2).stderr;
+    let refused = back("v1").assert_code(2);
+    let expected = "no server has v1 any more; web can go back to v6, v5, v4, v3, v2.";
+    assert!(refused.stderr.contains(expected), "{}", refused.stderr);
+    let refused = mesh.cli(0, &["deploy", "v1", "-g", "web"]).assert_code(2).stderr;
     assert!(refused.contains("no server has v1 any more: build it again"), "{refused}");
     let source = mesh.release("v1", "");
-    mesh.cli(0, &["seed", &source, "--version", "v1"]).code(0);
-    back("v1").code(0);
+    mesh.cli(0, &["seed", &source, "--version", "v1"]).assert_code(0);
+    back("v1").assert_code(0);
     mesh.assert_version("v1");
 }
 
 #[test]
-fn a_release_that_leaks_descriptors_is_rolled_back_and_takes_none_of_its_shim() {
-    let mesh = Mesh::start(3, "1");
+fn descriptor_leak_is_rolled_back_and_does_not_affect_the_shim() {
+    let mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
-    let shims = |mesh: &Mesh| -> Vec<u64> {
-        let all = (0..3).flat_map(|at| mesh.processes(at));
-        let shims = all.filter(|process| process.part == Part::Shim);
-        shims.map(|shim| Held::by(shim.pid).unwrap().descriptors).collect()
+    let shims = |mesh: &TestMesh| -> Vec<u64> {
+        let all = (0..3).flat_map(|index| mesh.processes(index));
+        let shims = all.filter(|process| process.role == ProcessRole::Shim);
+        shims.map(|shim| ResourceUsage::of_process(shim.pid).unwrap().descriptors).collect()
     };
     let before = shims(&mesh);
     let source = mesh.release("v2", "leak");
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2"]).code(3);
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2"]).assert_code(3);
     mesh.assert_version("v1");
     let after = shims(&mesh);
     assert!(after.iter().zip(&before).all(|(after, before)| *after <= before + 5), "{after:?}");
 }
 
 #[test]
-fn the_coordinator_is_killed_and_another_one_goes_on() {
-    let mut mesh = Mesh::start(4, "1");
+fn rollout_continues_after_the_coordinator_is_killed() {
+    let mut mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
     let leader = mesh.leader();
     let other = (leader + 1) % 4;
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).code(0);
-    let prober = Prober::start(&mesh.ports());
-    mesh.cli(other, &["deploy", "v2", "-g", "web", "--no-wait"]).code(0);
+    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    let prober = PortProber::start(&mesh.ports());
+    mesh.cli(other, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
     mesh.holder(other);
-    mesh.kill(leader);
+    mesh.kill_daemon(leader);
     wait("another one leads", || {
         let status = mesh.json(other, "status")?;
         (status["leader"].as_str()? != mesh.nodes[leader].name).then_some(())
     });
-    mesh.up(leader);
-    mesh.cli(other, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).code(0);
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 1, "{seen:?}");
+    mesh.start_daemon(leader);
+    mesh.cli(other, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
+        .assert_code(0);
+    let downtime = prober.finish();
+    assert_eq!(downtime.max_down, 1, "{downtime:?}");
     mesh.assert_version("v2");
 }
 
 #[test]
-fn a_holder_that_is_killed_keeps_its_permit_and_goes_on() {
-    let mut mesh = Mesh::start(4, "1");
-    mesh.deploy_as("v1", "drained");
+fn killed_holder_keeps_its_permit_and_resumes() {
+    let mut mesh = TestMesh::start(4, "1");
+    mesh.deploy_with_mode("v1", "drained");
     let leader = mesh.leader();
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).code(0);
-    let prober = Prober::start(&mesh.ports());
+    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    let prober = PortProber::start(&mesh.ports());
     // Open connections keep a service from being stopped. The leader's service has none, so that the leader
     // finishes: its death is another test.
     let mut ports = mesh.ports();
     ports.remove(leader);
     let connect = |port: &u16| TcpStream::connect(("127.0.0.1", *port)).unwrap();
     let open: Vec<_> = ports.iter().map(connect).collect();
-    mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).code(0);
+    mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
     let holder = wait("a holder that does not lead", || {
         Some(mesh.holder(leader)).filter(|holder| *holder != leader)
     });
@@ -104,9 +105,9 @@ fn a_holder_that_is_killed_keeps_its_permit_and_goes_on() {
     let ports = mesh.ports();
     let pids = || ports.iter().map(|port| wait("its pid", || pid(*port))).collect::<Vec<_>>();
     let before = pids();
-    mesh.kill(holder);
+    mesh.kill_daemon(holder);
     wait("the rollout waits for the holder", || {
-        mesh.obstacle(leader).contains(&format!("{name} holds permit")).then_some(())
+        mesh.wait_for_blocker(leader).contains(&format!("{name} holds permit")).then_some(())
     });
     // The permit must not lapse either when its request to begin does, after 5 s.
     std::thread::sleep(Duration::from_secs(3));
@@ -114,54 +115,55 @@ fn a_holder_that_is_killed_keeps_its_permit_and_goes_on() {
     let holders: Vec<_> = permits.as_array().unwrap().iter().map(|it| &it["node"]).collect();
     assert_eq!(holders, [&name], "its permit is open, and with a cap of 1 nobody else has one");
     assert_eq!(pids(), before, "nobody's service was due to stop, not even the holder's");
-    mesh.up(holder);
+    mesh.start_daemon(holder);
     drop(open);
-    mesh.cli(leader, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).code(0);
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 1, "{seen:?}");
+    mesh.cli(leader, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
+        .assert_code(0);
+    let downtime = prober.finish();
+    assert_eq!(downtime.max_down, 1, "{downtime:?}");
     mesh.assert_version("v2");
 }
 
 #[test]
-fn a_server_that_is_down_already_counts() {
-    let mut mesh = Mesh::start(4, "1");
+fn server_that_is_already_down_counts_against_the_cap() {
+    let mut mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
     let leader = mesh.leader();
     // Neither the leader nor the node that signs releases.
-    let dead = (1..4).find(|at| *at != leader).unwrap();
-    mesh.kill(dead);
-    mesh.kill_service(dead);
+    let dead = (1..4).find(|index| *index != leader).unwrap();
+    mesh.kill_daemon(dead);
+    mesh.kill_all_processes(dead);
     assert_eq!(probe(mesh.nodes[dead].service_port), None);
     wait("its last report is too old", || {
         let status = mesh.json(leader, "status")?;
-        let why = status["groups"][0]["unavailable"][&mesh.nodes[dead].name].as_str()?;
-        why.contains("silent").then_some(())
+        let cause = status["groups"][0]["unavailable"][&mesh.nodes[dead].name].as_str()?;
+        cause.contains("silent").then_some(())
     });
     let source = mesh.release("v2", "");
     let mut others = mesh.ports();
     others.remove(dead);
-    let prober = Prober::start(&others);
-    mesh.cli(0, &["seed", &source, "--version", "v2"]).code(0);
-    mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).code(0);
-    let reason = mesh.obstacle(leader);
+    let prober = PortProber::start(&others);
+    mesh.cli(0, &["seed", &source, "--version", "v2"]).assert_code(0);
+    mesh.cli(leader, &["deploy", "v2", "-g", "web", "--no-wait"]).assert_code(0);
+    let reason = mesh.wait_for_blocker(leader);
     assert!(reason.contains(&format!("{} is silent", mesh.nodes[dead].name)), "{reason}");
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 0, "the cap of 1 was used up: {seen:?}");
+    let downtime = prober.finish();
+    assert_eq!(downtime.max_down, 0, "the cap of 1 was used up: {downtime:?}");
 }
 
 #[test]
 fn without_a_quorum_nothing_is_granted_and_chunks_still_spread() {
-    let mut mesh = Mesh::start(4, "1");
+    let mut mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
     let status = mesh.json(0, "status").unwrap();
     let voters: Vec<_> = status["voters"].as_array().unwrap().clone();
     let lost: Vec<_> =
-        (1..4).filter(|at| voters.contains(&mesh.nodes[*at].name.clone().into())).collect();
-    for at in &lost[..2] {
-        mesh.kill(*at);
+        (1..4).filter(|index| voters.contains(&mesh.nodes[*index].name.clone().into())).collect();
+    for index in &lost[..2] {
+        mesh.kill_daemon(*index);
     }
-    let living = (1..4).find(|at| !lost[..2].contains(at)).unwrap();
-    let prober = Prober::start(&mesh.ports());
+    let living = (1..4).find(|index| !lost[..2].contains(index)).unwrap();
+    let prober = PortProber::start(&mesh.ports());
     let source = mesh.release("v2", "");
     let deploying = mesh
         .command(0, &["deploy", &source, "-g", "web", "--version", "v2"])
@@ -174,45 +176,46 @@ fn without_a_quorum_nothing_is_granted_and_chunks_still_spread() {
         let found = releases.as_array()?.iter().find(|it| it["version"] == "v2")?;
         (found["staged_here"] == true).then_some(())
     });
-    let ended = deploying.wait_with_output().unwrap();
-    let words = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert_eq!(ended.status.code(), Some(6), "{words}");
-    assert!(words.contains("quorum"), "{words}");
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 0, "{seen:?}");
+    let output = deploying.wait_with_output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(6), "{stderr}");
+    assert!(stderr.contains("quorum"), "{stderr}");
+    let downtime = prober.finish();
+    assert_eq!(downtime.max_down, 0, "{downtime:?}");
     mesh.assert_version("v1");
 }
 
 #[test]
-fn who_waits_is_told_that_the_quorum_is_lost() {
-    let mut mesh = Mesh::start(3, "1");
+fn waiting_command_reports_a_lost_quorum() {
+    let mut mesh = TestMesh::start(3, "1");
     mesh.deploy("v1");
     let source = mesh.release("v2", "");
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).code(0);
-    mesh.kill(1);
-    mesh.kill(2);
-    let waited = mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).code(6);
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-wait"]).assert_code(0);
+    mesh.kill_daemon(1);
+    mesh.kill_daemon(2);
+    let waited = mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(6);
     assert!(waited.stderr.contains("no quorum"), "{}", waited.stderr);
-    mesh.up(1);
-    mesh.up(2);
-    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).code(0);
+    mesh.start_daemon(1);
+    mesh.start_daemon(2);
+    mesh.cli(0, &["rollout", "status", "-g", "web", "--wait"]).assert_code(0);
     mesh.assert_version("v2");
 }
 
 #[test]
 fn a_node_finds_the_mesh_again_when_its_bootstrap_address_is_gone() {
-    let mut mesh = Mesh::start(4, "1");
+    let mut mesh = TestMesh::start(4, "1");
     // The first node has admitted every other one, and they know no address but its own.
     let mark = "later-than-the-voters";
-    mesh.cli(0, &["credential", "new", mark, "--all-groups"]).code(0);
+    mesh.cli(0, &["credential", "new", mark, "--all-groups"]).assert_code(0);
     wait("the last one has the log and the others' addresses on its disk", || {
         let disk = std::fs::read(mesh.data_dir(3).join("state.redb")).ok()?;
         let disk = String::from_utf8_lossy(&disk);
-        (disk.contains(mark) && (1..3).all(|at| disk.contains(&mesh.address(at)))).then_some(())
+        (disk.contains(mark) && (1..3).all(|index| disk.contains(&mesh.address(index))))
+            .then_some(())
     });
-    mesh.kill(0);
-    mesh.kill(3);
-    mesh.up(3);
+    mesh.kill_daemon(0);
+    mesh.kill_daemon(3);
+    mesh.start_daemon(3);
     wait("the last one meets the others", || {
         let status = mesh.json(3, "status")?;
         (status["connected"] == 3 && status["leader"].is_string()).then_some(())

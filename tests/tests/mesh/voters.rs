@@ -3,23 +3,23 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use baton_tests::mesh::{Mesh, Plan, wait};
+use baton_tests::binaries::{baton, libfaketime};
+use baton_tests::mesh::{MeshOptions, TestMesh, wait};
 use baton_tests::namespace::Namespace;
 use baton_tests::ports::free_port;
-use baton_tests::prober::Prober;
-use baton_tests::programs::{baton, libfaketime};
+use baton_tests::prober::PortProber;
 
 /// Returns a voter that does not lead.
-fn follower(mesh: &Mesh) -> usize {
+fn follower(mesh: &TestMesh) -> usize {
     let leader = mesh.leader();
-    (1..mesh.nodes.len()).find(|at| *at != leader && mesh.votes(*at)).unwrap()
+    (1..mesh.nodes.len()).find(|index| *index != leader && mesh.is_voter(*index)).unwrap()
 }
 
 #[test]
-fn a_slow_voter_holds_nothing_up() {
-    let mesh = Mesh::start(4, "1");
+fn slow_voter_does_not_block_a_rollout() {
+    let mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
-    let (slow, prober) = (follower(&mesh), Prober::start(&mesh.ports()));
+    let (slow, prober) = (follower(&mesh), PortProber::start(&mesh.ports()));
     std::thread::scope(|scope| {
         let deploy = scope.spawn(|| mesh.deploy("v2"));
         while !deploy.is_finished() {
@@ -30,19 +30,20 @@ fn a_slow_voter_holds_nothing_up() {
         }
         deploy.join().unwrap();
     });
-    assert_eq!(prober.finish().most_down, 1);
+    assert_eq!(prober.finish().max_down, 1);
 }
 
 /// Third voter, in a network namespace of its own. It runs no service.
 struct Witness(Child);
 
 impl Witness {
-    fn join(mesh: &Mesh, namespace: &Namespace) -> Self {
+    fn join(mesh: &TestMesh, namespace: &Namespace) -> Self {
         let dir = mesh.dir().join("witness");
         std::fs::create_dir(&dir).unwrap();
         let founder = std::fs::read_to_string(mesh.data_dir(0).join("baton.toml")).unwrap();
         let listen = founder.lines().find_map(|line| line.strip_prefix("listen = ")).unwrap();
-        let token = mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).code(0).stdout;
+        let token =
+            mesh.cli(0, &["token", "--address", listen.trim_matches('"')]).assert_code(0).stdout;
         let token_file = dir.join("token");
         std::fs::write(&token_file, token).unwrap();
         let text = format!(
@@ -74,19 +75,22 @@ impl Drop for Witness {
 }
 
 #[test]
-fn a_voter_that_hears_and_cannot_speak_holds_nothing_up_and_is_a_voter_again_when_it_can() {
+fn voter_that_cannot_send_blocks_nothing_and_votes_again_later() {
     let Some(namespace) = Namespace::new() else { return };
-    let mut mesh =
-        Mesh::start_as(Plan { nodes: 2, address: &namespace.outside, ..Plan::default() });
+    let mut mesh = TestMesh::start_with(MeshOptions {
+        nodes: 2,
+        address: &namespace.outside,
+        ..MeshOptions::default()
+    });
     mesh.deploy("v1");
     let _witness = Witness::join(&mesh, &namespace);
     namespace.mute();
-    let prober = Prober::start(&mesh.ports());
+    let prober = PortProber::start(&mesh.ports());
     mesh.deploy("v2");
-    assert_eq!(prober.finish().most_down, 1);
+    assert_eq!(prober.finish().max_down, 1);
     namespace.unmute();
     // Now only the first node and the witness are left as a majority.
-    mesh.kill(1);
+    mesh.kill_daemon(1);
     let set = ["group", "set", "web", "--min-healthy", "2s"];
     wait("the witness votes again", || (mesh.cli(0, &set).code == 0).then_some(()));
 }
@@ -95,33 +99,35 @@ fn a_voter_that_hears_and_cannot_speak_holds_nothing_up_and_is_a_voter_again_whe
 #[test]
 fn clocks_that_jump_a_day_back_or_a_year_ahead_change_nothing() {
     let Some(library) = libfaketime() else { return };
-    let mut mesh = Mesh::start(4, "1");
+    let mut mesh = TestMesh::start(4, "1");
     mesh.deploy("v1");
-    let clock = |mesh: &Mesh, at| mesh.data_dir(at).with_extension("clock");
-    let set = |mesh: &Mesh, at, offset: &str| std::fs::write(clock(mesh, at), offset).unwrap();
-    for at in 0..4 {
-        set(&mesh, at, "+0");
-        mesh.kill(at);
+    let clock = |mesh: &TestMesh, index| mesh.data_dir(index).with_extension("clock");
+    let set =
+        |mesh: &TestMesh, index, offset: &str| std::fs::write(clock(mesh, index), offset).unwrap();
+    for index in 0..4 {
+        set(&mesh, index, "+0");
+        mesh.kill_daemon(index);
         let mut daemon = Command::new(baton());
         daemon
             .env("LD_PRELOAD", &library)
-            .env("FAKETIME_TIMESTAMP_FILE", clock(&mesh, at))
+            .env("FAKETIME_TIMESTAMP_FILE", clock(&mesh, index))
             .envs([("FAKETIME_NO_CACHE", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
-        mesh.launch(at, &mut daemon);
+        mesh.launch(index, &mut daemon);
     }
     mesh.settle();
-    let prober = Prober::start(&mesh.ports());
+    let prober = PortProber::start(&mesh.ports());
     let (leader, other) = (mesh.leader(), follower(&mesh));
-    for (version, at, offset) in
+    for (version, index, offset) in
         [("v2", leader, "+365d"), ("v3", other, "-1d"), ("v4", leader, "-1d")]
     {
         let source = mesh.release(version, "");
         let deploy = ["deploy", &source, "-g", "web", "--version", version, "--no-wait"];
-        mesh.cli(0, &deploy).code(0);
+        mesh.cli(0, &deploy).assert_code(0);
         mesh.holder(0);
-        set(&mesh, at, offset);
-        mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).code(0);
+        set(&mesh, index, offset);
+        mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"])
+            .assert_code(0);
         mesh.assert_version(version);
     }
-    assert_eq!(prober.finish().most_down, 1);
+    assert_eq!(prober.finish().max_down, 1);
 }

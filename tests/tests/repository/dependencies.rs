@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use baton_tests::programs::run;
+use baton_tests::binaries::run;
 
 use crate::ROOT;
 
@@ -10,7 +10,8 @@ use crate::ROOT;
 fn dependencies_among(package: &str, crates: &[&str], options: &[&str]) -> Vec<String> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(ROOT).args(["tree", "--locked", "--package", package]);
-    let tree = run(tree.args(["--edges", "normal", "--prefix", "none"]).args(options)).code(0);
+    let tree =
+        run(tree.args(["--edges", "normal", "--prefix", "none"]).args(options)).assert_code(0);
     assert!(tree.stdout.contains("\nblake3 "), "{}", tree.stdout);
     let names = tree.stdout.lines().filter_map(|line| line.split(' ').next());
     names.filter(|name| crates.contains(name)).map(str::to_owned).collect()
@@ -31,7 +32,7 @@ fn only_raft_brings_randomness_into_protocol() {
 
 /// `baton-source` depends on `baton-api`, and that on `baton-files`.
 #[test]
-fn the_crates_of_a_client_have_no_library_of_the_daemon() {
+fn client_crates_do_not_depend_on_daemon_libraries() {
     let of_daemon = ["baton-host", "libp2p", "aws-lc-sys", "zbus", "redb", "netlink-sys"];
     assert_eq!(dependencies_among("baton-source", &of_daemon, &[]), [""; 0]);
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use baton_tests::guide::{OUTPUT, Step, all_steps};
+use baton_tests::guide::{GuideStep, OUTPUT_PREFIX, all_steps};
 
 use crate::files;
-use crate::subjects::{subjects, text};
+use crate::subjects::{read_file, subjects};
 
 /// Command on a page.
-struct Shown {
-    place: String,
+struct DocumentedCommand {
+    location: String,
     /// Line with the host, such as `web1$ baton status`.
     line: String,
     /// Lines below it.
@@ -24,14 +24,14 @@ fn command_in(line: &str) -> Option<&str> {
         .then_some(command)
 }
 
-fn commands() -> Vec<Shown> {
-    let (owners, mut found) = (text("tests/guide-owners"), Vec::new());
+fn commands() -> Vec<DocumentedCommand> {
+    let (owners, mut found) = (read_file("tests/guide-owners"), Vec::new());
     let rules =
         owners.lines().filter(|it| !it.starts_with('#')).filter_map(|it| it.split_once(' '));
     for (path, page) in files(".md").into_iter().chain(files(".txt")) {
         let Some(name) = path
             .strip_prefix("docs/")
-            .filter(|it| it.starts_with("guide/") || it.starts_with("reference/"))
+            .filter(|relative| relative.starts_with("guide/") || relative.starts_with("reference/"))
             .or(path.strip_prefix("tests/").filter(|name| name.starts_with("steps/")))
             .or((path == "README.md").then_some(&path))
         else {
@@ -42,11 +42,11 @@ fn commands() -> Vec<Shown> {
             let Some(command) = command_in(line) else { continue };
             let subject = format!("{name} {command}");
             let own = rules.clone().filter(|(_, start)| subject.starts_with(start.trim()));
-            let output = lines[index + 1..]
-                .iter()
-                .take_while(|it| !it.starts_with("```") && command_in(it).is_none());
-            found.push(Shown {
-                place: format!("{path}:{}", index + 1),
+            let output = lines[index + 1..].iter().take_while(|next_line| {
+                !next_line.starts_with("```") && command_in(next_line).is_none()
+            });
+            found.push(DocumentedCommand {
+                location: format!("{path}:{}", index + 1),
                 line: (*line).to_owned(),
                 output: output.map(|it| (*it).to_owned()).collect(),
                 part: own.max_by_key(|(_, it)| it.trim().len()).map(|(part, _)| part.to_owned()),
@@ -57,7 +57,7 @@ fn commands() -> Vec<Shown> {
 }
 
 /// Returns a line without what differs from run to run: numbers, ids and the width of columns. Counts of servers stay.
-fn lasting(line: &str) -> String {
+fn normalize(line: &str) -> String {
     let mut words = Vec::from_iter(line.split(' ').map(str::to_owned));
     for at in (2..words.len()).filter(|_| !line.contains("request")) {
         let is_few = |word: &str| {
@@ -65,8 +65,9 @@ fn lasting(line: &str) -> String {
         };
         if words[at - 1] == "of" && is_few(&words[at - 2]) && is_few(&words[at]) {
             for word in [at - 2, at] {
-                let letter =
-                    |it: char| it.to_digit(10).map_or(it, |it| char::from(b'G' + it as u8));
+                let letter = |character: char| {
+                    character.to_digit(10).map_or(character, |digit| char::from(b'G' + digit as u8))
+                };
                 words[word] = words[word].chars().map(letter).collect();
             }
         }
@@ -78,15 +79,16 @@ fn lasting(line: &str) -> String {
         let is_id = word.len() >= 7 && word.chars().all(|it| it.is_ascii_hexdigit());
         kept += &if is_id { piece.replacen(word, "0", 1) } else { piece.to_owned() };
     }
-    let mut signs =
-        Vec::from_iter(kept.chars().map(|it| if it.is_ascii_digit() { '0' } else { it }));
-    signs.dedup_by(|next, last| next == last && ['0', ' '].contains(last));
-    String::from_iter(signs).replace("0.0", "0").trim().to_owned()
+    let mut characters = Vec::from_iter(
+        kept.chars().map(|character| if character.is_ascii_digit() { '0' } else { character }),
+    );
+    characters.dedup_by(|next, last| next == last && ['0', ' '].contains(last));
+    String::from_iter(characters).replace("0.0", "0").trim().to_owned()
 }
 
 /// Returns whether the program has printed a line as a page shows it. There, `…` stands for any text.
-fn is_same(shown: &str, printed: &str) -> bool {
-    let (shown, printed) = (lasting(shown), lasting(printed));
+fn matches_output(shown: &str, printed: &str) -> bool {
+    let (shown, printed) = (normalize(shown), normalize(printed));
     let pieces = Vec::from_iter(shown.split('…').map(str::trim));
     let [first, between @ .., last] = &pieces[..] else { return shown == printed };
     let rest = printed.strip_prefix(first).and_then(|it| it.strip_suffix(last));
@@ -95,13 +97,15 @@ fn is_same(shown: &str, printed: &str) -> bool {
 }
 
 /// Says why the record has no run of a command as its page shows it.
-fn fault(shown: &Shown, record: &[&str]) -> Option<String> {
+fn find_mismatch(shown: &DocumentedCommand, record: &[&str]) -> Option<String> {
     let runs = record.iter().enumerate().filter(|(_, it)| **it == shown.line);
     let missing = runs.map(|(index, _)| {
-        let printed =
-            Vec::from_iter(record[index + 1..].iter().map_while(|it| it.strip_prefix(OUTPUT)));
+        let printed = Vec::from_iter(
+            record[index + 1..].iter().map_while(|it| it.strip_prefix(OUTPUT_PREFIX)),
+        );
         let is_missing = |line: &&String| {
-            !["", "…"].contains(&line.as_str()) && !printed.iter().any(|it| is_same(line, it))
+            !["", "…"].contains(&line.as_str())
+                && !printed.iter().any(|it| matches_output(line, it))
         };
         (Vec::from_iter(shown.output.iter().filter(is_missing)), printed)
     });
@@ -116,21 +120,21 @@ fn fault(shown: &Shown, record: &[&str]) -> Option<String> {
 
 #[test]
 fn shown_output_may_differ_only_in_numbers_ids_spacing_and_omissions() {
-    assert!(is_same("web1  runs 1f2e3d4c  since 2.5s", "web1 runs abcdef01 since 12s"));
-    assert!(is_same("done: … on v1 …", "done: 2 of 2 on v1 after 3 s"));
+    assert!(matches_output("web1  runs 1f2e3d4c  since 2.5s", "web1 runs abcdef01 since 12s"));
+    assert!(matches_output("done: … on v1 …", "done: 2 of 2 on v1 after 3 s"));
     assert!(
-        !is_same("done: 2 of 2 on v1", "done: 1 of 2 on v1")
-            && !is_same("web2 (1 of 5)", "web2 (1 of 3)")
+        !matches_output("done: 2 of 2 on v1", "done: 1 of 2 on v1")
+            && !matches_output("web2 (1 of 5)", "web2 (1 of 3)")
     );
-    assert!(is_same("failed requests: 0 of 12", "failed requests: 1 of 19"));
-    assert!(!is_same("done: 2 of 2", "done: 2 of 2 on v1"));
-    assert!(!is_same("… baton nodes remove …", "next: baton server remove web2"));
+    assert!(matches_output("failed requests: 0 of 12", "failed requests: 1 of 19"));
+    assert!(!matches_output("done: 2 of 2", "done: 2 of 2 on v1"));
+    assert!(!matches_output("… baton nodes remove …", "next: baton server remove web2"));
 }
 
 #[test]
 fn each_command_of_the_guide_belongs_to_a_part() {
     let parts = BTreeSet::from_iter(subjects().into_iter().map(|subject| subject.name));
-    for Shown { place, line, part, .. } in commands() {
+    for DocumentedCommand { location: place, line, part, .. } in commands() {
         assert!(
             part.is_some_and(|it| parts.contains(&it)),
             "{place}: {line}: name its subject in tests/guide-owners"
@@ -139,13 +143,13 @@ fn each_command_of_the_guide_belongs_to_a_part() {
 }
 
 #[test]
-fn each_file_that_the_reference_shows_is_among_the_steps_of_the_tests() {
+fn each_file_in_the_reference_appears_in_the_test_steps() {
     let steps = files(".txt").into_iter().filter(|(path, _)| path.starts_with("tests/steps/"));
     let steps = String::from_iter(steps.map(|(_, text)| text));
     for (path, page) in files(".md").iter().filter(|(path, _)| path.starts_with("docs/reference/"))
     {
         for step in all_steps(page) {
-            if let Step::Write { text, .. } = step {
+            if let GuideStep::Write { text, .. } = step {
                 assert!(steps.contains(text), "{path}: tests/steps lacks this block:\n{text}");
             }
         }
@@ -159,12 +163,17 @@ fn a_test_has_run_each_command_of_the_guide() {
     let (chosen, record) =
         (variable("BATON_SUBJECTS"), std::fs::read_to_string(variable("BATON_FOLLOWED")).unwrap());
     let record = Vec::from_iter(record.lines());
-    let own = commands()
-        .into_iter()
-        .filter(|it| chosen.split(' ').any(|name| it.part.as_deref() == Some(name)));
-    let faults = Vec::from_iter(
-        own.filter_map(|it| Some(format!("{}: {}: {}", it.place, it.line, fault(&it, &record)?))),
-    );
+    let own = commands().into_iter().filter(|documented| {
+        chosen.split(' ').any(|name| documented.part.as_deref() == Some(name))
+    });
+    let faults = Vec::from_iter(own.filter_map(|documented| {
+        Some(format!(
+            "{}: {}: {}",
+            documented.location,
+            documented.line,
+            find_mismatch(&documented, &record)?
+        ))
+    }));
     assert!(
         faults.is_empty(),
         "see \"Commands of the guide\" in docs/testing.md:\n{}",

@@ -66,7 +66,7 @@ fn the_folders_of_node_have_no_cycle() {
 }
 
 #[test]
-fn the_driver_knows_neither_the_api_nor_what_is_built_on_it() {
+fn driver_imports_neither_the_api_nor_its_consumers() {
     let imports = &graph("node/src/", "crate::")["driver"];
     assert!(imports.contains("disk"), "{imports:?}");
     for forbidden in ["server", "web", "monitor"] {
@@ -82,7 +82,7 @@ fn the_driver_knows_neither_the_api_nor_what_is_built_on_it() {
 }
 
 #[test]
-fn no_command_imports_another_and_nothing_but_the_parser_imports_one() {
+fn only_the_parser_imports_commands() {
     let mut graph = graph("cli/src/commands/", "crate::commands::");
     graph.retain(|_, imports| !imports.is_empty());
     assert_eq!(graph, Graph::new());

@@ -4,15 +4,15 @@
 use std::path::Path;
 use std::process::Command;
 
-use baton_tests::programs::run;
+use baton_tests::binaries::run;
 
-const THE_PLACE: &str = "node/files/src/access.rs";
+const ACCESS_FILE: &str = "node/files/src/access.rs";
 
 /// Files that write only to control groups, whose modes the kernel sets.
 const CONTROL_GROUPS: [&str; 2] =
     ["node/service/src/shim/containment.rs", "node/service/src/shim/launch.rs"];
 
-const MAKERS: [&str; 10] = [
+const CREATING_CALLS: [&str; 10] = [
     "File::create",
     "fs::write",
     "fs::create_dir",
@@ -27,8 +27,9 @@ const MAKERS: [&str; 10] = [
 
 #[test]
 fn only_one_file_makes_files_and_directories() {
-    let found = uses_of(&MAKERS, |file| file == THE_PLACE || CONTROL_GROUPS.contains(&file));
-    assert!(found.is_empty(), "use Access from {THE_PLACE} instead:\n{}", found.join("\n"));
+    let found =
+        uses_of(&CREATING_CALLS, |file| file == ACCESS_FILE || CONTROL_GROUPS.contains(&file));
+    assert!(found.is_empty(), "use Access from {ACCESS_FILE} instead:\n{}", found.join("\n"));
 }
 
 #[test]
@@ -42,7 +43,7 @@ fn uses_of(texts: &[&str], is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files =
         run(Command::new("find").args(["node", "cli", "-path", "*/src/*.rs"]).current_dir(&root))
-            .code(0)
+            .assert_code(0)
             .stdout;
     assert!(files.lines().count() > 300, "{files}");
     let is_test = |file: &str| file.contains("/tests") || file.contains("/power_cut/");

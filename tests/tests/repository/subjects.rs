@@ -4,32 +4,33 @@ use std::collections::BTreeSet;
 
 use crate::files;
 
-const PROGRAMS: [&str; 4] = ["tests/tests/", "tests/broken/tests/", "node/tests/", "netsim/tests/"];
+const TEST_DIRS: [&str; 4] =
+    ["tests/tests/", "tests/broken/tests/", "node/tests/", "netsim/tests/"];
 
-pub fn text(path: &str) -> String {
+pub fn read_file(path: &str) -> String {
     std::fs::read_to_string(format!("{}/{path}", crate::ROOT)).unwrap()
 }
 
 /// Line of `tests/subjects`.
-pub struct Subject {
+pub struct TestSubject {
     pub name: String,
     shard: u8,
     /// Each program with a beginning of the names of its tests.
     tests: Vec<(String, String)>,
 }
 
-pub fn subjects() -> Vec<Subject> {
+pub fn subjects() -> Vec<TestSubject> {
     let subject = |line: &str| {
         let mut words = line.split_whitespace();
         let (name, shard) =
             (words.next().unwrap().to_owned(), words.next().unwrap().parse().unwrap());
         let tests = words.flat_map(|word| {
-            let (program, beginnings) = word.split_once('/').expect(word);
-            beginnings.split('|').map(|beginning| (program.to_owned(), beginning.to_owned()))
+            let (binary, prefixes) = word.split_once('/').expect(word);
+            prefixes.split('|').map(|prefix| (binary.to_owned(), prefix.to_owned()))
         });
-        Subject { name, shard, tests: tests.collect() }
+        TestSubject { name, shard, tests: tests.collect() }
     };
-    text("tests/subjects")
+    read_file("tests/subjects")
         .lines()
         .filter(|line| line.starts_with(char::is_alphabetic))
         .map(subject)
@@ -40,14 +41,14 @@ pub fn subjects() -> Vec<Subject> {
 fn tests() -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (path, source) in files(".rs") {
-        let Some(path) = PROGRAMS.iter().find_map(|it| path.strip_prefix(it)) else { continue };
+        let Some(path) = TEST_DIRS.iter().find_map(|it| path.strip_prefix(it)) else { continue };
         let mut modules =
             path.trim_end_matches(".rs").split('/').filter(|it| !["mod", "main"].contains(it));
-        let program = modules.next().unwrap();
+        let binary = modules.next().unwrap();
         let module: String = modules.map(|it| format!("{it}::")).collect();
         for rest in source.replace("\n#[tokio::test", "\n#[test").split("\n#[test").skip(1) {
             let name = rest.split_once("fn ").unwrap().1.split('(').next().unwrap();
-            found.push((program.to_owned(), format!("{module}{name}")));
+            found.push((binary.to_owned(), format!("{module}{name}")));
         }
     }
     found
@@ -58,22 +59,23 @@ fn each_test_has_exactly_one_subject() {
     let (subjects, mut tests) = (subjects(), tests());
     assert!(tests.len() > 200, "{tests:?}");
     tests.push(("unit".to_owned(), String::new()));
-    for (program, test) in &tests {
-        let has_it = |subject: &&Subject| {
-            subject
-                .tests
-                .iter()
-                .any(|(named, beginning)| named == program && test.starts_with(beginning))
+    for (binary, test) in &tests {
+        let has_it = |subject: &&TestSubject| {
+            subject.tests.iter().any(|(named, prefix)| named == binary && test.starts_with(prefix))
         };
-        let own = Vec::from_iter(subjects.iter().filter(has_it).map(|subject| &subject.name));
-        assert_eq!(own.len(), 1, "{program}/{test} has the subjects {own:?}: see tests/subjects");
+        let matching = Vec::from_iter(subjects.iter().filter(has_it).map(|subject| &subject.name));
+        assert_eq!(
+            matching.len(),
+            1,
+            "{binary}/{test} has the subjects {matching:?}: see tests/subjects"
+        );
     }
 }
 
 #[test]
 fn the_manual_names_each_subject_with_its_shard() {
-    let manual = text("docs/testing.md");
-    for Subject { name, shard, .. } in subjects() {
+    let manual = read_file("docs/testing.md");
+    for TestSubject { name, shard, .. } in subjects() {
         assert!(manual.contains(&format!("\n| `{name}` | {shard} |")), "{name}");
     }
 }
@@ -82,7 +84,7 @@ fn the_manual_names_each_subject_with_its_shard() {
 fn a_release_waits_for_each_shard() {
     let shards =
         Vec::from_iter(BTreeSet::from_iter(subjects().iter().map(|subject| subject.shard)));
-    let workflow = text(".github/workflows/release.yml");
+    let workflow = read_file(".github/workflows/release.yml");
     assert!(
         workflow.contains(&format!("shard: {shards:?}\n"))
             && workflow.contains("needs: [test, test-macos, shards]")

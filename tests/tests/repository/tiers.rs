@@ -2,9 +2,9 @@
 
 use crate::files;
 
-const SETTINGS: &str = include_str!("../../../.config/nextest.toml");
+const NEXTEST_CONFIG: &str = include_str!("../../../.config/nextest.toml");
 
-const PROGRAMS: [&str; 5] = [
+const TEST_DIRS: [&str; 5] = [
     "protocol/rollout/src/coordinator/request_errors/tests/",
     "tests/tests/",
     "tests/broken/tests/",
@@ -15,7 +15,7 @@ const PROGRAMS: [&str; 5] = [
 #[test]
 fn each_test_that_the_settings_name_exists() {
     let mut sources = files(".rs");
-    sources.retain(|(path, _)| PROGRAMS.iter().any(|directory| path.starts_with(directory)));
+    sources.retain(|(path, _)| TEST_DIRS.iter().any(|directory| path.starts_with(directory)));
     let exists = |name: &&str| {
         let (function, module) = (name.to_owned(), name.trim_end_matches("::").replace("::", "/"));
         let ends = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
@@ -24,14 +24,14 @@ fn each_test_that_the_settings_name_exists() {
             false => text.lines().any(|line| line.starts_with("fn ") && line.contains(function)),
         })
     };
-    let matchers = SETTINGS.split("test(").skip(1).filter_map(|rest| rest.split(')').next());
+    let matchers = NEXTEST_CONFIG.split("test(").skip(1).filter_map(|rest| rest.split(')').next());
     let names: Vec<_> = matchers.filter(|it| !it.starts_with('/')).collect();
     assert!(!names.is_empty());
     assert_eq!(names.into_iter().filter(|name| !exists(name)).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
-fn each_promise_of_the_readme_has_a_test_that_every_change_passes() {
+fn each_readme_promise_has_a_test_in_the_check_profile() {
     let section = |page: &'static str, title: &str| {
         page.split_once(&format!("\n## {title}\n")).unwrap().1.split("\n## ").next().unwrap()
     };
@@ -51,7 +51,7 @@ fn each_promise_of_the_readme_has_a_test_that_every_change_passes() {
             );
         }
     }
-    let tier = SETTINGS.split_once("[profile.check]").unwrap().1.split("\n[").next().unwrap();
+    let tier = NEXTEST_CONFIG.split_once("[profile.check]").unwrap().1.split("\n[").next().unwrap();
     for test in rows.iter().flat_map(|(_, tests)| tests.split('`').step_by(2)) {
         assert!(tier.contains(&format!("test({test}")), "./check does not run {test}");
     }

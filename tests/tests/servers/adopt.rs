@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Instant;
 
-use baton_tests::client::{Client, LoadStats};
-use baton_tests::guide::{Step, all_steps};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::{LoadClient, LoadStats};
+use baton_tests::guide::{GuideStep, all_steps};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 
@@ -13,14 +13,14 @@ const GUIDE: &str = include_str!("../../steps/adopt.txt");
 
 /// Third-party runtime of a service, and the service itself. It answers with its version and what its unit gives it, and
 /// keeps each order.
-struct Shop {
+struct ShopService {
     /// Command that starts the service.
     command: &'static str,
     file: &'static str,
     source: &'static str,
 }
 
-const GUNICORN: Shop = Shop {
+const GUNICORN: ShopService = ShopService {
     command: "/usr/bin/gunicorn --workers 2 --bind 0.0.0.0:8080 shop",
     file: "shop.py",
     source: r#"
@@ -39,7 +39,7 @@ def application(environ, start_response):
 "#,
 };
 
-const NODE_JS: Shop = Shop {
+const NODE_JS: ShopService = ShopService {
     command: "/usr/bin/node shop.js",
     file: "shop.js",
     source: r#"
@@ -66,7 +66,7 @@ const TASK: &str =
     "\n[[task]]\nname = \"check\"\ncommand = [\"sh\", \"-c\", \"echo $COLOR task of $(id -un)\"]\n";
 
 /// Answer of a version of the service.
-fn answer(version: &str) -> String {
+fn expected_page(version: &str) -> String {
     format!("{version} shop blue SECRET=1 4321")
 }
 
@@ -75,7 +75,7 @@ const HAPROXY: &str = "\nfrontend public\n    bind :80\n    default_backend shop
     backend shop\n    server web1 web1:8080 check\n    server web2 web2:8080 check\n";
 
 /// Prepares servers as they were before baton came, and forms a mesh from one shell on `web1`.
-fn set_up(lab: &Lab, shop: &Shop, package: &Path) {
+fn set_up(lab: &Lab, shop: &ShopService, package: &Path) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server.put_file(&format!("/srv/shop/{}", shop.file), shop.source);
         server.put_file("/srv/shop/.env", "SECRET=1\n");
@@ -84,63 +84,63 @@ fn set_up(lab: &Lab, shop: &Shop, package: &Path) {
         server.put_file("/etc/systemd/system/shop.service", format!("{UNIT}{}\n", shop.command));
         server
             .shell("useradd --system shop && chown -R shop /srv/shop/uploads /srv/shop/.env")
-            .code(0);
-        server.shell("chmod 600 /srv/shop/.env && systemctl enable --now shop").code(0);
+            .assert_code(0);
+        server.shell("chmod 600 /srv/shop/.env && systemctl enable --now shop").assert_code(0);
     }
     let balancer = &lab["lb1"];
     balancer.put_file("/tmp/shop.cfg", HAPROXY);
-    balancer.shell("cat /tmp/shop.cfg >>/etc/haproxy/haproxy.cfg").code(0);
-    balancer.shell("systemctl enable --now haproxy").code(0);
+    balancer.shell("cat /tmp/shop.cfg >>/etc/haproxy/haproxy.cfg").assert_code(0);
+    balancer.shell("systemctl enable --now haproxy").assert_code(0);
     lab.allow_ssh("web1");
     lab["web1"].install_package(package);
-    lab["web1"].shell("baton init acme --with web2 --witness lb1").code(0);
+    lab["web1"].shell("baton init acme --with web2 --witness lb1").assert_code(0);
     // The default of 10 s is for services that fail late.
-    lab["web1"].shell("baton group set web --min-healthy 2s").code(0);
+    lab["web1"].shell("baton group set web --min-healthy 2s").assert_code(0);
 }
 
 /// Returns what a server's own service answers.
-fn page(server: &Server) -> String {
+fn local_page(server: &LabServer) -> String {
     server.shell("curl --silent --fail http://127.0.0.1:8080/").stdout
 }
 
-fn starts(server: &Server) -> String {
-    server.shell("systemctl show --property=InvocationID --value shop").code(0).stdout
+fn invocation_id(server: &LabServer) -> String {
+    server.shell("systemctl show --property=InvocationID --value shop").assert_code(0).stdout
 }
 
-fn orders(lab: &Lab) -> u64 {
+fn order_count(lab: &Lab) -> u64 {
     let count = |name: &str| {
-        let counted = lab[name].shell("cat /srv/shop/uploads/orders | wc -l").code(0).stdout;
+        let counted = lab[name].shell("cat /srv/shop/uploads/orders | wc -l").assert_code(0).stdout;
         counted.trim().parse::<u64>().unwrap()
     };
     count("web1") + count("web2")
 }
 
 #[test]
-fn a_gunicorn_service_is_adopted_updated_and_given_back_without_a_failed_request() {
+fn gunicorn_service_is_adopted_updated_and_unadopted_without_a_failed_request() {
     follow_the_guide(&GUNICORN);
 }
 
 #[test]
-fn a_node_js_service_is_adopted_updated_and_given_back_without_a_failed_request() {
+fn node_js_service_is_adopted_updated_and_unadopted_without_a_failed_request() {
     follow_the_guide(&NODE_JS);
 }
 
-fn follow_the_guide(shop: &Shop) {
+fn follow_the_guide(shop: &ShopService) {
     let package = debian_package();
-    let Some(lab) = Lab::of_three() else { return };
+    let Some(lab) = Lab::start_three() else { return };
     set_up(&lab, shop, &package);
     let web = ["web1", "web2"].map(|name| &lab[name]);
     web.iter().for_each(|server| {
-        wait("the shop serves", || (page(server) == answer("0")).then_some(()));
+        wait("the shop serves", || (local_page(server) == expected_page("0")).then_some(()));
     });
-    let before = web.map(starts);
-    let begun = Instant::now();
-    let visitors = || Client::browse((lab["lb1"].address, 80).into(), 50);
+    let before = web.map(invocation_id);
+    let started = Instant::now();
+    let visitors = || LoadClient::browse((lab["lb1"].address, 80).into(), 50);
     let mut client = Some(visitors());
     let mut served = Vec::new();
 
     for step in all_steps(GUIDE) {
-        let Step::Run { server, command } = step else { panic!("{step:?}") };
+        let GuideStep::Run { server, command } = step else { panic!("{step:?}") };
         if let Some(version) = command.strip_prefix("baton deploy ./build -g web --version ") {
             let version = version.trim();
             let source =
@@ -150,44 +150,50 @@ fn follow_the_guide(shop: &Shop) {
                 web.iter().for_each(|server| server.put_file("/srv/shop/pulled.txt", ""));
                 // The first deployment has copied the service definition here.
                 lab[server].put_file("/tmp/task", TASK);
-                lab[server].shell("cat /tmp/task >>/root/build/baton.toml").code(0);
+                lab[server].shell("cat /tmp/task >>/root/build/baton.toml").assert_code(0);
             }
         }
         if command.starts_with("baton unadopt") && served.is_empty() {
-            eprintln!("{:.1} s: web1 reboots", begun.elapsed().as_secs_f32());
+            eprintln!("{:.1} s: web1 reboots", started.elapsed().as_secs_f32());
             lab["web1"].reboot();
-            both_serve_v1(&lab);
+            wait_until_both_serve_v1(&lab);
             served.push(client.take().unwrap().finish());
-            lab["web2"].shell("systemctl disable baton").code(0);
+            lab["web2"].shell("systemctl disable baton").assert_code(0);
             lab["web2"].cut_power();
             lab["web2"].power_on();
-            wait("it starts without baton", || (page(web[1]) == answer("v1")).then_some(()));
+            wait("it starts without baton", || {
+                (local_page(web[1]) == expected_page("v1")).then_some(())
+            });
             lab["web2"]
                 .shell("! systemctl is-active baton && systemctl enable --now baton")
-                .code(0);
-            both_serve_v1(&lab);
+                .assert_code(0);
+            wait_until_both_serve_v1(&lab);
             client = Some(visitors());
-            eprintln!("{:.1} s: both servers were off", begun.elapsed().as_secs_f32());
+            eprintln!("{:.1} s: both servers were off", started.elapsed().as_secs_f32());
         }
         let ended = step.run(&lab);
-        eprintln!("{:.1} s: the command has ended", begun.elapsed().as_secs_f32());
+        eprintln!("{:.1} s: the command has ended", started.elapsed().as_secs_f32());
         let is_warned = command.ends_with("--version v2") || command.starts_with("baton unadopt");
         assert_eq!(ended.stdout.contains("since the adoption"), is_warned, "{command}");
-        assert_eq!(ended.code(0).stdout.contains("pulled.txt"), is_warned, "{command}");
+        assert_eq!(ended.assert_code(0).stdout.contains("pulled.txt"), is_warned, "{command}");
         if command.starts_with("baton adopt") {
-            assert_eq!(web.map(starts), before, "an adoption restarts nothing");
+            assert_eq!(web.map(invocation_id), before, "an adoption restarts nothing");
         }
         let version = command.split(' ').next_back().unwrap();
         if command.starts_with("baton deploy") || command.contains("rollback") {
-            assert_eq!(web.map(page), [answer(version), answer(version)], "{command}");
+            assert_eq!(
+                web.map(local_page),
+                [expected_page(version), expected_page(version)],
+                "{command}"
+            );
         }
     }
     served.push(client.take().unwrap().finish());
     let log = "journalctl --output=cat --grep='^blue task of'";
-    let said: String = web.iter().map(|server| server.shell(log).stdout).collect();
-    assert_eq!(said, "blue task of shop\n");
-    without_baton(&lab);
-    eprintln!("{:.1} s: {served:?}", begun.elapsed().as_secs_f32());
+    let output: String = web.iter().map(|server| server.shell(log).stdout).collect();
+    assert_eq!(output, "blue task of shop\n");
+    check_units_work_without_baton(&lab);
+    eprintln!("{:.1} s: {served:?}", started.elapsed().as_secs_f32());
     let failed: Vec<&LoadStats> = served.iter().filter(|served| served.failed > 0).collect();
     if !failed.is_empty() {
         // HAProxy names the server of each failed request, and where it failed.
@@ -196,22 +202,26 @@ fn follow_the_guide(shop: &Shop) {
     }
     assert!(failed.is_empty(), "{failed:?}");
     let posted: u64 = served.iter().map(|served| served.requests / 5).sum();
-    assert!(orders(&lab) >= posted && posted > 100, "{} orders of {posted}", orders(&lab));
+    assert!(
+        order_count(&lab) >= posted && posted > 100,
+        "{} orders of {posted}",
+        order_count(&lab)
+    );
 }
 
 /// A server that was off serves the version of the last rollout again, and HAProxy sends requests to it.
-fn both_serve_v1(lab: &Lab) {
+fn wait_until_both_serve_v1(lab: &Lab) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
-        wait("the installed version", || (page(server) == answer("v1")).then_some(()));
+        wait("the installed version", || (local_page(server) == expected_page("v1")).then_some(()));
     }
     wait("HAProxy sends to both", || (states_in_haproxy(lab) == ["UP 100"; 2]).then_some(()));
 }
 
 /// Returns the state and the weight of both servers, as HAProxy itself reports them.
 fn states_in_haproxy(lab: &Lab) -> Vec<String> {
-    let ask = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/haproxy/admin.sock'); \
+    let script = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/haproxy/admin.sock'); \
                s.send(b'show stat shop 4 -1\\n'); print(s.makefile().read())";
-    let table = lab["lb1"].shell(&format!("python3 -c \"{ask}\"")).code(0).stdout;
+    let table = lab["lb1"].shell(&format!("python3 -c \"{script}\"")).assert_code(0).stdout;
     let servers = table.lines().filter(|line| line.starts_with("shop,"));
     let state = |line: &str| {
         let fields: Vec<_> = line.split(',').collect();
@@ -221,17 +231,17 @@ fn states_in_haproxy(lab: &Lab) -> Vec<String> {
 }
 
 /// Each unit works as before the adoption, with the files of the last release.
-fn without_baton(lab: &Lab) {
+fn check_units_work_without_baton(lab: &Lab) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server
             .shell("systemctl disable --now baton && rm -r /var/lib/baton /usr/bin/baton")
-            .code(0);
-        server.shell("! ls /etc/systemd/system/shop.service.d").code(0);
-        server.shell("systemctl restart shop").code(0);
-        wait("the shop serves", || (page(server) == answer("v1")).then_some(()));
+            .assert_code(0);
+        server.shell("! ls /etc/systemd/system/shop.service.d").assert_code(0);
+        server.shell("systemctl restart shop").assert_code(0);
+        wait("the shop serves", || (local_page(server) == expected_page("v1")).then_some(()));
         let log = server.shell("journalctl --unit=shop --output=cat --grep 'the shop sees'").stdout;
         for version in ["0", "v1", "v2"] {
-            assert!(log.contains(&format!("the shop sees {}", answer(version))), "{log}");
+            assert!(log.contains(&format!("the shop sees {}", expected_page(version))), "{log}");
         }
     }
 }

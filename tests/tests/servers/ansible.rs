@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use baton_host::config::Config;
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::binaries::{baton, run};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 use baton_tests::package::debian_package;
-use baton_tests::programs::{baton, run};
 use baton_tests::skip::skip;
 
 const README: &str = include_str!("../../../integrations/ansible/README.md");
@@ -48,43 +48,44 @@ fn playbooks_deploy_and_their_second_run_changes_nothing() {
         return skip("Ansible cannot be installed");
     }
     let package = debian_package();
-    let Some(lab) = Lab::of_three() else { return };
+    let Some(lab) = Lab::start_three() else { return };
     lab.allow_ssh("web1");
     for server in lab.servers() {
-        server.shell("systemctl enable ssh").code(0); // it must be back after a reboot
+        server.shell("systemctl enable ssh").assert_code(0); // it must be back after a reboot
     }
     // As after `apt install haproxy`. The frontend has no backend yet.
-    lab["lb1"].shell("systemctl enable --now haproxy").code(0);
+    lab["lb1"].shell("systemctl enable --now haproxy").assert_code(0);
     lab["lb1"].put_file("/tmp/frontend", FRONTEND);
-    lab["lb1"].shell("cat /tmp/frontend >>/etc/haproxy/haproxy.cfg").code(0);
+    lab["lb1"].shell("cat /tmp/frontend >>/etc/haproxy/haproxy.cfg").assert_code(0);
     let directory = tempfile::tempdir().unwrap();
-    let controller = Controller { lab: &lab, directory: directory.path(), begun: Instant::now() };
+    let controller =
+        AnsibleController { lab: &lab, directory: directory.path(), started: Instant::now() };
     controller.prepare(&package);
 
-    controller.play(&["site.yml", "--check", "--diff"]);
-    lab["web1"].shell("test -e /usr/bin/baton -o -e /etc/baton").code(1);
+    controller.run_playbook(&["site.yml", "--check", "--diff"]);
+    lab["web1"].shell("test -e /usr/bin/baton -o -e /etc/baton").assert_code(1);
 
-    controller.play(&["site.yml"]);
+    controller.run_playbook(&["site.yml"]);
     controller.assert_served("v1");
     assert_eq!(lab["web2"].output("baton run -- printenv SHOP_NAME").trim(), "Acme \"$upplies\"");
     for again in [&["site.yml"][..], &["site.yml", "--check"]] {
-        let recap = controller.play(again);
+        let recap = controller.run_playbook(again);
         assert_eq!(recap.matches("changed=0 ").count(), 3, "{again:?} changes something");
     }
 
     controller.write("shop/VERSION", "v2");
-    controller.play(&["site.yml", "--extra-vars", "version=v2"]);
+    controller.run_playbook(&["site.yml", "--extra-vars", "version=v2"]);
     controller.assert_served("v2");
-    controller.play(&["rollback.yml"]);
+    controller.run_playbook(&["rollback.yml"]);
     controller.assert_served("v1");
 
-    let before = ["web1", "web2"].map(|name| (name, lab[name].boot()));
+    let before = ["web1", "web2"].map(|name| (name, lab[name].boot_id()));
     for (name, _) in before {
-        lab[name].shell("touch /run/reboot-required").code(0);
+        lab[name].shell("touch /run/reboot-required").assert_code(0);
     }
-    controller.play(&["maintenance.yml"]);
+    controller.run_playbook(&["maintenance.yml"]);
     for (name, boot) in before {
-        assert_ne!(lab[name].boot(), boot, "{name} has rebooted");
+        assert_ne!(lab[name].boot_id(), boot, "{name} has rebooted");
     }
     controller.assert_served("v1");
 }
@@ -94,15 +95,16 @@ fn each_host_downloads_the_package_of_a_version_for_its_system() {
     if run(Command::new(SCRIPT).arg("true")).code != 0 {
         return skip("Ansible cannot be installed");
     }
-    let Some(lab) = Lab::start_with(System::Packaging, ["web1", "web2"]) else { return };
+    let Some(lab) = Lab::start_with(LabImage::Packaging, ["web1", "web2"]) else { return };
     lab.allow_ssh("web1");
     lab["web1"].copy_file(baton(), "/opt/baton");
     lab["web1"].output(
         "cd /srv && /opt/baton package . --format deb,rpm --compression 1 && sha256sum baton* >SHA256SUMS && systemd-run busybox httpd -f -p 81 -h /srv",
     );
-    lab["web2"].output(crate::packages::CLAIM_FOR_RPM);
+    lab["web2"].output(crate::packages::FAKE_RPM_SYSTEM);
     let directory = tempfile::tempdir().unwrap();
-    let controller = Controller { lab: &lab, directory: directory.path(), begun: Instant::now() };
+    let controller =
+        AnsibleController { lab: &lab, directory: directory.path(), started: Instant::now() };
     controller.prepare(&debian_package());
     let play = r#"
 - hosts: web
@@ -121,14 +123,14 @@ fn each_host_downloads_the_package_of_a_version_for_its_system() {
         "--extra-vars",
         r#"{"baton_uses_rpm": "{{ inventory_hostname == 'web2' }}"}"#,
     ];
-    controller.play(&arguments);
+    controller.run_playbook(&arguments);
     lab["web1"].output("dpkg --status baton && baton server list | grep web2");
     lab["web2"].output("rpm --verify baton && ! dpkg --status baton");
-    assert_eq!(controller.play(&arguments).matches("changed=0 ").count(), 2);
+    assert_eq!(controller.run_playbook(&arguments).matches("changed=0 ").count(), 2);
 }
 
 #[test]
-fn the_role_writes_every_table_of_the_configuration() {
+fn role_writes_every_table_of_the_configuration() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("node.toml");
     let variables = serde_json::json!({"ansible_managed": "test", "baton_config": {
@@ -158,10 +160,10 @@ fn the_role_writes_every_table_of_the_configuration() {
     if run(Command::new(SCRIPT).arg("true")).code != 0 {
         return skip("Ansible cannot be installed");
     }
-    run(&mut render).code(0);
+    run(&mut render).assert_code(0);
     let text = std::fs::read_to_string(&file).unwrap();
-    let config =
-        Config::load(Some(&file), |_| None, |_| None).unwrap_or_else(|why| panic!("{why}\n{text}"));
+    let config = Config::load(Some(&file), |_| None, |_| None)
+        .unwrap_or_else(|stderr| panic!("{stderr}\n{text}"));
     assert_eq!(
         (config.groups.len(), config.gates.len(), config.notifications.len()),
         (2, 1, 1),
@@ -171,14 +173,14 @@ fn the_role_writes_every_table_of_the_configuration() {
 }
 
 /// This machine, from which Ansible reaches the servers over ssh.
-pub(crate) struct Controller<'a> {
+pub(crate) struct AnsibleController<'a> {
     pub(crate) lab: &'a Lab,
     /// Directory of the playbooks.
     pub(crate) directory: &'a Path,
-    pub(crate) begun: Instant,
+    pub(crate) started: Instant,
 }
 
-impl Controller<'_> {
+impl AnsibleController<'_> {
     /// Writes the files of the README, those that it expects, and the addresses of the servers.
     pub(crate) fn prepare(&self, package: &Path) {
         for block in README.split("```yaml\n# ").skip(1) {
@@ -191,10 +193,13 @@ impl Controller<'_> {
         std::fs::copy(package, self.directory.join("baton.deb")).unwrap();
 
         for file in ["id_ed25519", "known_hosts"] {
-            self.write(file, &self.lab["web1"].shell(&format!("cat .ssh/{file}")).code(0).stdout);
+            self.write(
+                file,
+                &self.lab["web1"].shell(&format!("cat .ssh/{file}")).assert_code(0).stdout,
+            );
         }
-        run(Command::new("chmod").arg("600").arg(self.directory.join("id_ed25519"))).code(0);
-        let server = |it: &Server| format!("{} ansible_host={}\n", it.name, it.address);
+        run(Command::new("chmod").arg("600").arg(self.directory.join("id_ed25519"))).assert_code(0);
+        let server = |host: &LabServer| format!("{} ansible_host={}\n", host.name, host.address);
         let addresses: String = self.lab.servers().iter().map(server).collect();
         let options = "-o HostKeyAlias={{ inventory_hostname }} -o UserKnownHostsFile=known_hosts";
         self.write(
@@ -214,11 +219,11 @@ impl Controller<'_> {
 
     /// Runs a playbook, and returns what Ansible prints.
     #[track_caller]
-    pub(crate) fn play(&self, arguments: &[&str]) -> String {
+    pub(crate) fn run_playbook(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(SCRIPT);
         command.args(["ansible-playbook", "-i", "inventory.yml", "-i", "addresses.ini"]);
-        let stdout = run(command.args(arguments).current_dir(self.directory)).code(0).stdout;
-        eprintln!("{:.1} s: {arguments:?}\n{stdout}", self.begun.elapsed().as_secs_f32());
+        let stdout = run(command.args(arguments).current_dir(self.directory)).assert_code(0).stdout;
+        eprintln!("{:.1} s: {arguments:?}\n{stdout}", self.started.elapsed().as_secs_f32());
         stdout
     }
 
@@ -226,7 +231,8 @@ impl Controller<'_> {
     #[track_caller]
     fn assert_served(&self, version: &str) {
         for _ in 0..4 {
-            let page = self.lab["lb1"].shell("curl --silent --fail http://lb1/").code(0).stdout;
+            let page =
+                self.lab["lb1"].shell("curl --silent --fail http://lb1/").assert_code(0).stdout;
             assert_eq!(page, version);
         }
     }

@@ -2,10 +2,10 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::documents::{answers, assert_all_were_served, start, start_users};
-use crate::groups::typed;
+use crate::documents::{assert_all_were_served, distinct_responses, start, start_users};
+use crate::groups::run_on_laptop;
 
-const COMMON: &str = "[Install]\nWantedBy=multi-user.target\n[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n";
+const COMMON_UNIT: &str = "[Install]\nWantedBy=multi-user.target\n[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n";
 
 /// Service that answers with what must stay. While `/etc/picky` exists, it does not start in another unit.
 const SHOP: &str = r#"
@@ -19,13 +19,13 @@ const SITE: &str = "upstream shop {\n  server web1:8000;\n  server web2:8000;\n}
     location / {\n    proxy_pass http://shop;\n    proxy_next_upstream off;\n  }\n}\n";
 
 #[test]
-fn user_variables_data_and_workers_stay_on_the_way_there_and_back() {
+fn conversion_and_its_reversal_preserve_user_variables_data_and_workers() {
     let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
     for server in [&lab["web1"], &lab["web2"]] {
-        server.put_file("/etc/systemd/system/shop.service", format!("{COMMON}Environment=COLOUR=red\nExecStartPre=/bin/true\nExecStart=/usr/bin/node shop.js ${{COLOUR}}dish\n"));
+        server.put_file("/etc/systemd/system/shop.service", format!("{COMMON_UNIT}Environment=COLOUR=red\nExecStartPre=/bin/true\nExecStart=/usr/bin/node shop.js ${{COLOUR}}dish\n"));
         server.put_file(
             "/etc/systemd/system/shop-mail.service",
-            format!("{COMMON}ExecStart=/bin/sleep 900\n"),
+            format!("{COMMON_UNIT}ExecStart=/bin/sleep 900\n"),
         );
         server.put_file("/etc/shop.env", "PORT=8000\nSECRET=hush\n");
         server.put_file("/srv/shop/shop.js", SHOP);
@@ -42,39 +42,39 @@ fn user_variables_data_and_workers_stay_on_the_way_there_and_back() {
         "baton.toml",
         "service = 'shop'\n[ready]\nhttp = 'http://127.0.0.1:8000/'\ndeadline = '15s'\n",
     );
-    let shown = typed(
+    let shown = run_on_laptop(
         &lab,
         "baton adopt shop.service shop-mail.service -g web --persist uploads --balancer lb1",
         0,
     );
     assert!(["web.count;", "web.cookie;"].iter().all(|include| shown.contains(include)), "{shown}");
-    typed(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
     let assert_runs = |units: &str| {
-        assert_eq!(answers(&lab, "http://lb1/"), "ok shop hush red reddish kept");
+        assert_eq!(distinct_responses(&lab, "http://lb1/"), "ok shop hush red reddish kept");
         lab["web2"].wait_for(&format!("[ \"$(ps -o unit= -u shop | sort | xargs)\" = '{units}' ]"));
     };
     start_users(&lab, "http://lb1/");
 
     lab["web1"].output("touch /etc/picky");
-    assert!(typed(&lab, "baton group convert --yes", 3).contains("earlier units again"));
+    assert!(run_on_laptop(&lab, "baton group convert --yes", 3).contains("earlier units again"));
     lab["web1"].output("rm /etc/picky && systemctl is-active shop");
-    let said = typed(&lab, "baton group convert --yes && cat baton.toml", 0);
+    let output = run_on_laptop(&lab, "baton group convert --yes && cat baton.toml", 0);
     assert!(
-        said.contains("not carry over ExecStartPre")
-            && said.contains("PORT = \"${port}\"")
-            && !said.contains("hush"),
-        "{said}"
+        output.contains("not carry over ExecStartPre")
+            && output.contains("PORT = \"${port}\"")
+            && !output.contains("hush"),
+        "{output}"
     );
     assert_runs("baton-web.service baton-web:worker-mail.service");
-    typed(&lab, "baton deploy --version v2 && baton rollback", 0);
+    run_on_laptop(&lab, "baton deploy --version v2 && baton rollback", 0);
     assert_runs("baton-web.service baton-web:worker-mail.service");
-    typed(&lab, "baton group convert --back --yes", 0);
+    run_on_laptop(&lab, "baton group convert --back --yes", 0);
     assert_runs("shop-mail.service shop.service");
     lab["web2"].output("systemctl is-enabled shop");
     assert_all_were_served(&lab);
 
-    typed(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);
+    run_on_laptop(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);
     lab["web2"].output("! systemctl is-active shop-mail");
-    typed(&lab, "baton group maintenance --end", 0);
+    run_on_laptop(&lab, "baton group maintenance --end", 0);
     assert_runs("shop-mail.service shop.service");
 }

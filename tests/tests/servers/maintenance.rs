@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::{command, exact_steps};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 use baton_tests::prometheus;
 
@@ -24,7 +24,7 @@ const RELEASE: &str = "service = \"shop\"\n\
 const FRONTEND: &str = "\nfrontend public\n    bind :80\n    default_backend web\n";
 
 /// Unit that the package's timer starts.
-const REBOOT: &str = include_str!("../../../packaging/baton-reboot.service");
+const REBOOT_UNIT: &str = include_str!("../../../packaging/baton-reboot.service");
 
 /// Installs version 1 of a package `nginx`, and offers version 2 to apt. Each version records the answer of the server's health
 /// check during its installation.
@@ -50,41 +50,41 @@ fn set_up(lab: &Lab) {
     for server in ["web1", "web2"].map(|name| &lab[name]) {
         server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = \"8000\" }\n");
     }
-    lab["web2"].put_file("/etc/systemd/system/baton-reboot.service", REBOOT);
+    lab["web2"].put_file("/etc/systemd/system/baton-reboot.service", REBOOT_UNIT);
     lab["lb1"].put_file("/etc/baton/node.toml", "[balancer]\ngroups = [\"web\"]\n");
     lab["lb1"].put_file("/tmp/web.cfg", FRONTEND);
-    lab["lb1"].shell("systemctl enable --now haproxy").code(0);
+    lab["lb1"].shell("systemctl enable --now haproxy").assert_code(0);
     lab.form_mesh();
     lab["web1"].put_file("/root/build/shop.py", SHOP);
     lab["web1"].put_file("/root/build/baton.toml", RELEASE);
-    lab["web1"].shell("baton group set web --min-healthy 2s").code(0);
-    lab["web1"].shell("baton deploy /root/build -g web --version v1").code(0);
-    lab["lb1"].shell("cat /tmp/web.cfg >>/etc/haproxy/haproxy.cfg").code(0);
-    lab["lb1"].shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").code(0);
+    lab["web1"].shell("baton group set web --min-healthy 2s").assert_code(0);
+    lab["web1"].shell("baton deploy /root/build -g web --version v1").assert_code(0);
+    lab["lb1"].shell("cat /tmp/web.cfg >>/etc/haproxy/haproxy.cfg").assert_code(0);
+    lab["lb1"].shell("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg").assert_code(0);
     // The witness gives an order while both other servers reboot.
-    let key = lab["web1"].shell("baton key new lb1 --group web").code(0).stdout;
+    let key = lab["web1"].shell("baton key new lb1 --group web").assert_code(0).stdout;
     lab["lb1"].put_file("/root/key", key);
-    lab["lb1"].shell("baton key use </root/key").code(0);
+    lab["lb1"].shell("baton key use </root/key").assert_code(0);
 }
 
 /// Runs `script` under guard on a server, and returns when it ran.
-fn guarded(lab: &Lab, server: &str, script: &str) -> Span {
+fn run_guarded(lab: &Lab, server: &str, script: &str) -> Span {
     let script = format!("date +%s.%N; {script}; date +%s.%N");
-    let ended = lab[server].shell(&format!("baton guard -- sh -c '{script}'")).code(0);
+    let ended = lab[server].shell(&format!("baton guard -- sh -c '{script}'")).assert_code(0);
     let times: Vec<f64> = ended.stdout.lines().filter_map(|line| line.parse().ok()).collect();
-    let [begun, ended] = times[..] else { panic!("{times:?}") };
-    (begun, ended)
+    let [started, ended] = times[..] else { panic!("{times:?}") };
+    (started, ended)
 }
 
 #[test]
-fn servers_and_their_witness_are_out_one_at_a_time_and_no_request_fails() {
+fn maintenance_takes_out_one_server_or_witness_at_a_time_and_fails_no_request() {
     let Some(prometheus) = prometheus::find() else { return };
-    let Some(lab) = Lab::of_three() else { return };
+    let Some(lab) = Lab::start_three() else { return };
     set_up(&lab);
     add_gate(&lab, &prometheus);
-    commands_at_once(&lab);
-    commands_of_the_guide(&lab);
-    reboots_during_a_rollout(&lab);
+    check_concurrent_guards_do_not_overlap(&lab);
+    follow_maintenance_guide(&lab);
+    check_reboots_during_rollout(&lab);
 }
 
 /// Installs Prometheus on the balancer, and describes the gate `errors` as the guide does.
@@ -101,11 +101,11 @@ fn add_gate(lab: &Lab, prometheus: &Path) {
 }
 
 /// Upgrades a package, takes a server out by hand, and returns one whose command has failed.
-fn commands_of_the_guide(lab: &Lab) {
+fn follow_maintenance_guide(lab: &Lab) {
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
     let health = || web2.output("curl -s -o /dev/null -w '%{http_code}' localhost:7401/web");
     web1.output(OFFER_UPGRADE);
-    let client = Client::browse((lab["lb1"].address, 80).into(), 20);
+    let client = LoadClient::browse((lab["lb1"].address, 80).into(), 20);
     let [upgrade] = exact_steps(GUIDE, "Run a command");
     upgrade.follow(lab, 0);
     assert_eq!(web1.output("dpkg-query --show nginx && cat /root/health"), "nginx\t2\n503");
@@ -116,7 +116,7 @@ fn commands_of_the_guide(lab: &Lab) {
     bring_back.follow(lab, 0);
     assert_eq!(health(), "200");
 
-    web2.shell("baton guard -- false").code(1);
+    web2.shell("baton guard -- false").assert_code(1);
     assert_eq!(health(), "503");
     let [bring_back] = exact_steps(GUIDE, "If the command fails");
     bring_back.follow(lab, 0);
@@ -125,15 +125,15 @@ fn commands_of_the_guide(lab: &Lab) {
     assert_eq!(served.failed, 0, "{served:?}");
 }
 
-fn commands_at_once(lab: &Lab) {
-    let client = Client::browse((lab["lb1"].address, 80).into(), 50);
+fn check_concurrent_guards_do_not_overlap(lab: &Lab) {
+    let client = LoadClient::browse((lab["lb1"].address, 80).into(), 50);
     let work = [
         ("web1", "pkill gunicorn; sleep 1"),
         ("web2", "pkill gunicorn; sleep 1"),
         ("lb1", "sleep 1"),
     ];
     let mut spans = std::thread::scope(|scope| {
-        let guarded = |(server, script)| scope.spawn(move || guarded(lab, server, script));
+        let guarded = |(server, script)| scope.spawn(move || run_guarded(lab, server, script));
         let all = work.map(guarded);
         all.map(|thread| thread.join().unwrap())
     });
@@ -144,19 +144,22 @@ fn commands_at_once(lab: &Lab) {
 }
 
 /// Both servers need a reboot while a rollout restarts their services. A person orders one, and the timer the other.
-fn reboots_during_a_rollout(lab: &Lab) {
+fn check_reboots_during_rollout(lab: &Lab) {
     let servers = ["web1", "web2"].map(|name| &lab[name]);
-    let boots = || servers.map(Server::boot);
+    let boots = || servers.map(LabServer::boot_id);
     let before = boots();
-    lab["web1"].shell("baton release seed /root/build --version v2").code(0);
-    let client = Client::browse((lab["lb1"].address, 80).into(), 50);
+    lab["web1"].shell("baton release seed /root/build --version v2").assert_code(0);
+    let client = LoadClient::browse((lab["lb1"].address, 80).into(), 50);
     std::thread::scope(|scope| {
         let deployed = scope.spawn(|| lab["lb1"].shell("baton deploy v2 -g web"));
-        let ordered = scope.spawn(|| command(GUIDE, "baton guard --reboot").run(lab));
-        let order = "systemctl daemon-reload && systemctl start --no-block baton-reboot";
-        lab["web2"].shell(&format!("touch /run/reboot-required && {order}")).code(0);
+        let manual_reboot = scope.spawn(|| command(GUIDE, "baton guard --reboot").run(lab));
+        let start_reboot_unit =
+            "systemctl daemon-reload && systemctl start --no-block baton-reboot";
+        lab["web2"]
+            .shell(&format!("touch /run/reboot-required && {start_reboot_unit}"))
+            .assert_code(0);
         let permits = || {
-            let permits = lab["lb1"].shell("baton permit list -o json").code(0).stdout;
+            let permits = lab["lb1"].shell("baton permit list -o json").assert_code(0).stdout;
             let permits: Vec<serde_json::Value> = serde_json::from_str(&permits).unwrap();
             assert!(permits.len() <= 1, "{permits:?}");
             permits.len()
@@ -169,14 +172,14 @@ fn reboots_during_a_rollout(lab: &Lab) {
             });
         }
         wait("all servers are in service", || (permits() == 0).then_some(()));
-        deployed.join().unwrap().code(0);
-        ordered.join().unwrap().code(0);
+        deployed.join().unwrap().assert_code(0);
+        manual_reboot.join().unwrap().assert_code(0);
     });
     let measure = command(GATES, "baton gate");
     let passed = wait("the gate has seen enough requests", || {
         Some(measure.run(lab)).filter(|ended| ended.code != 4)
     });
-    assert!(passed.code(0).stdout.starts_with("gate errors on lb1: passed: "));
+    assert!(passed.assert_code(0).stdout.starts_with("gate errors on lb1: passed: "));
     let served = client.finish_after(100);
     assert_eq!(served.failed, 0, "{served:?}");
 }

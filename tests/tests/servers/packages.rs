@@ -1,8 +1,8 @@
 //! Ways to install baton itself, on Debian, with RPM, and without a package manager.
 
+use baton_tests::binaries::{baton, run};
 use baton_tests::guide::command;
-use baton_tests::lab::{Lab, Server, System};
-use baton_tests::programs::{baton, run};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
 const GUIDE: &str = include_str!("../../steps/install.txt");
 
@@ -16,27 +16,27 @@ http = "http://127.0.0.1:${port}/"
 "#;
 
 /// Makes RPM's database say that it has installed the system.
-pub const CLAIM_FOR_RPM: &str = r"printf 'Name: systemd\nVersion: 239\nRelease: 1\nSummary: -\nLicense: -\nProvides: glibc = 9, /bin/sh\n%%description\n%%files\n' >spec &&
+pub const FAKE_RPM_SYSTEM: &str = r"printf 'Name: systemd\nVersion: 239\nRelease: 1\nSummary: -\nLicense: -\nProvides: glibc = 9, /bin/sh\n%%description\n%%files\n' >spec &&
 rpmbuild --quiet -bb spec && rpm --install rpmbuild/RPMS/*/systemd-*.rpm";
 
 /// Makes systemd name the version that Red Hat 8 has.
 const OLDER_SYSTEMD: &str =
     "#!/bin/sh\n[ \"$1\" != --version ] || exec echo systemd 239\nexec /bin/systemctl \"$@\"\n";
 
-const DAEMON: &str = "cksum </proc/$(systemctl show --value -p MainPID baton)/exe";
+const DAEMON_CHECKSUM: &str = "cksum </proc/$(systemctl show --value -p MainPID baton)/exe";
 
-const SERVICE: &str =
+const SERVICE_PID: &str =
     "systemctl is-active baton-web && systemctl show --value -p MainPID baton-web";
 
 /// Writes the files of a release into `/root`, and those of a later build into `/root/new`. The program itself is in no search path.
-fn put_files(server: &Server) {
+fn build_packages(server: &LabServer) {
     server.copy_file(baton(), "/opt/baton");
     server.output(
         "mkdir new && /opt/baton package . --compression 1 && echo >>/opt/baton && /opt/baton package new --compression 1 --revision 2",
     );
 }
 
-fn deploy(server: &Server, servers: &str) {
+fn deploy(server: &LabServer, servers: &str) {
     server.put_file("/root/build/baton.toml", RELEASE);
     server.output(&format!(
         "baton group create web --servers {servers} --port 8000 && baton group set web --min-healthy 1s && baton deploy ./build --version v1"
@@ -44,42 +44,45 @@ fn deploy(server: &Server, servers: &str) {
 }
 
 #[test]
-fn the_rpm_installs_upgrades_and_removes_with_its_scripts() {
-    let Some(lab) = Lab::start_with(System::Packaging, ["web1"]) else { return };
+fn rpm_package_installs_upgrades_and_uninstalls() {
+    let Some(lab) = Lab::start_with(LabImage::Packaging, ["web1"]) else { return };
     let web = &lab["web1"];
-    put_files(web);
+    build_packages(web);
     web.put_file("/etc/baton/node.toml", "name = 'first'\n");
-    let needs = web.output("rpm --checksig *.rpm && rpm --query --package --requires *.rpm");
-    assert!(needs.contains("digests OK") && needs.contains("glibc >= 2."), "{needs}");
+    let requirements = web.output("rpm --checksig *.rpm && rpm --query --package --requires *.rpm");
+    assert!(
+        requirements.contains("digests OK") && requirements.contains("glibc >= 2."),
+        "{requirements}"
+    );
     web.output("rpm --install --nodeps *.rpm && rpm --verify --nodeps baton && systemctl is-enabled baton && ! systemctl is-enabled baton-reboot.timer");
     web.output("baton init acme && test -e /usr/share/man/man1/baton-deploy.1.gz");
     deploy(web, "first");
-    let service = web.output(SERVICE);
+    let service = web.output(SERVICE_PID);
 
     web.output("rpm --upgrade --nodeps new/*.rpm && rpm --query baton | grep -x 'baton-.*-2[.].*'");
-    assert_eq!(web.output(DAEMON), web.output("cksum </opt/baton"));
+    assert_eq!(web.output(DAEMON_CHECKSUM), web.output("cksum </opt/baton"));
     web.wait_for("baton status && systemctl is-enabled baton");
 
     web.output("rpm --erase baton");
     web.output("! systemctl is-active baton && ! find /usr/bin /usr/share /usr/lib/systemd /etc/systemd -name 'baton' -o -name 'baton.service' | grep .");
     web.output("grep first /etc/baton/node.toml && test -e /var/lib/baton/root.key && curl -sf localhost:8000");
-    assert_eq!(web.output(SERVICE), service);
+    assert_eq!(web.output(SERVICE_PID), service);
 }
 
 #[test]
-fn a_program_from_the_archive_installs_and_upgrades_servers_of_three_systems() {
-    let Some(lab) = Lab::start_with(System::Packaging, ["web1", "web2", "web3"]) else { return };
+fn archive_binary_installs_and_upgrades_deb_rpm_and_plain_servers() {
+    let Some(lab) = Lab::start_with(LabImage::Packaging, ["web1", "web2", "web3"]) else { return };
     let [web1, web2, web3] = ["web1", "web2", "web3"].map(|name| &lab[name]);
     lab.allow_ssh("web1");
-    put_files(web1);
-    web2.output(CLAIM_FOR_RPM);
+    build_packages(web1);
+    web2.output(FAKE_RPM_SYSTEM);
     web2.put_file("/usr/local/bin/systemctl", OLDER_SYSTEMD);
     web2.output("chmod +x /usr/local/bin/systemctl");
     web3.output("rm /usr/bin/dpkg* /usr/bin/rpm");
 
-    let refusal =
-        web1.shell("/opt/baton init acme --with web2 --package /etc/hosts").code(2).stderr;
-    assert!(refusal.contains("neither a .deb"), "{refusal}");
+    let rejection =
+        web1.shell("/opt/baton init acme --with web2 --package /etc/hosts").assert_code(2).stderr;
+    assert!(rejection.contains("neither a .deb"), "{rejection}");
     web1.output("! test -e /usr/bin/baton");
     command(GUIDE, "tar -xzf").follow(&lab, 0);
     command(GUIDE, "./baton-0").follow(&lab, 0);
@@ -92,45 +95,46 @@ fn a_program_from_the_archive_installs_and_upgrades_servers_of_three_systems() {
     deploy(web1, "web1,web2,web3");
     assert_eq!(web1.output("curl -sf 'web[1-3]:8000'"), "$HOME$HOME$HOME");
     web2.output("! grep -E '^Exec.*=[-+\"]*:' /etc/systemd/system/baton-web.service");
-    let of_all = |line| Vec::from_iter(lab.servers().iter().map(|it| it.output(line)));
-    let (services, old) = (of_all(SERVICE), of_all(DAEMON));
+    let run_on_all = |line| Vec::from_iter(lab.servers().iter().map(|it| it.output(line)));
+    let (services, old) = (run_on_all(SERVICE_PID), run_on_all(DAEMON_CHECKSUM));
 
-    let refusal = web1.shell("baton upgrade new/*.deb").code(2).stderr;
-    assert!(refusal.contains("takes no .deb"), "{refusal}");
-    assert_eq!(of_all(DAEMON), old);
+    let rejection = web1.shell("baton upgrade new/*.deb").assert_code(2).stderr;
+    assert!(rejection.contains("takes no .deb"), "{rejection}");
+    assert_eq!(run_on_all(DAEMON_CHECKSUM), old);
     web1.output("baton upgrade new");
-    assert_eq!(of_all(DAEMON), [web1.output("cksum </opt/baton").as_str(); 3]);
+    assert_eq!(run_on_all(DAEMON_CHECKSUM), [web1.output("cksum </opt/baton").as_str(); 3]);
     web2.output("rpm --query baton | grep -x 'baton-.*-2[.].*'");
 
     web1.output("baton upgrade --here /var/lib/baton/previous.deb");
     [web2, web3]
         .iter()
-        .for_each(|it| _ = it.output("baton upgrade --here /var/lib/baton/previous-baton"));
-    assert_eq!((of_all(SERVICE), of_all(DAEMON)), (services, old));
+        .for_each(|server| _ = server.output("baton upgrade --here /var/lib/baton/previous-baton"));
+    assert_eq!((run_on_all(SERVICE_PID), run_on_all(DAEMON_CHECKSUM)), (services, old));
 }
 
 #[test]
-fn the_install_script_installs_only_what_has_the_checksum_of_its_release() {
-    let Some(lab) = Lab::start_with(System::Packaging, ["web1"]) else { return };
+fn install_script_verifies_the_release_checksum() {
+    let Some(lab) = Lab::start_with(LabImage::Packaging, ["web1"]) else { return };
     let web = &lab["web1"];
-    put_files(web);
+    build_packages(web);
     web.put_file("/root/install.sh", include_str!("../../../packaging/install.sh"));
     web.put_file("/etc/profile.d/releases.sh", "export BATON_RELEASES=http://localhost:81\n");
     web.output("mkdir -p /srv/latest/download /srv/download && ln -s ../latest/download /srv/download/v0.7.0 && cd /srv/latest/download");
     web.output("sha256sum *.tar.gz >/srv/latest/download/SHA256SUMS && cp new/*.tar.gz /srv/latest/download");
     web.output("systemd-run busybox httpd -f -p 81 -h /srv");
     web.wait_for("curl -sf localhost:81/latest/download/SHA256SUMS");
-    let install = |words: &str| web.shell(&format!(". /etc/profile.d/releases.sh && {words}"));
+    let install =
+        |command_line: &str| web.shell(&format!(". /etc/profile.d/releases.sh && {command_line}"));
 
-    assert!(install("sh install.sh").code(1).stderr.contains("does not have the checksum"));
+    assert!(install("sh install.sh").assert_code(1).stderr.contains("does not have the checksum"));
     assert!(
         install("sh install.sh 0.0.1")
-            .code(1)
+            .assert_code(1)
             .stderr
             .contains("v0.0.1/SHA256SUMS cannot be downloaded")
     );
     web.output("! test -e /usr/bin/baton && cp *.tar.gz /srv/latest/download && useradd -m ann");
-    install("runuser -u ann -- sh -s v0.7.0 <install.sh").code(0);
+    install("runuser -u ann -- sh -s v0.7.0 <install.sh").assert_code(0);
     web.output("/home/ann/.local/bin/baton --version && ! test -e /usr/bin/baton");
     command(GUIDE, "sh install.sh").follow(&lab, 0);
     web.output("systemctl is-enabled baton && baton init acme && ! ls -d /var/lib/baton-*");
@@ -138,7 +142,7 @@ fn the_install_script_installs_only_what_has_the_checksum_of_its_release() {
 
 #[test]
 fn needrestart_restarts_no_service_that_baton_deploys() {
-    let Some(lab) = Lab::start_with(System::Packaging, ["web1"]) else { return };
+    let Some(lab) = Lab::start_with(LabImage::Packaging, ["web1"]) else { return };
     let web = &lab["web1"];
     web.copy_file(baton(), "/opt/baton");
     web.output("/opt/baton init acme");
@@ -160,12 +164,15 @@ fn needrestart_restarts_no_service_that_baton_deploys() {
     let before = processes();
 
     // An update replaces the program of all three. Ubuntu then runs needrestart in this mode.
-    let said = web
+    let output = web
         .output("cp /bin/busybox /bin/new && mv /bin/new /bin/busybox && needrestart -l -r a 2>&1");
     let after = processes();
-    assert!(after[..2] == before[..2] && after[2] != before[2], "{before:?} {after:?} {said}");
-    let deferred = said.split_once("being deferred").unwrap().1;
-    assert!(deferred.contains("baton-web.service") && deferred.contains("blog.service"), "{said}");
+    assert!(after[..2] == before[..2] && after[2] != before[2], "{before:?} {after:?} {output}");
+    let deferred = output.split_once("being deferred").unwrap().1;
+    assert!(
+        deferred.contains("baton-web.service") && deferred.contains("blog.service"),
+        "{output}"
+    );
 }
 
 #[test]
@@ -179,14 +186,15 @@ fn baton_install_fails_if_the_daemon_does_not_start() {
             .contains("its daemon is turned off")
     );
     web.output("systemctl unmask baton && sed -i '1i lisen = 1' /etc/baton/node.toml");
-    let said = web.shell("./baton install").code(1).stderr;
-    assert!(said.contains("its daemon does not start") && said.contains("lisen"), "{said}");
+    let output = web.shell("./baton install").assert_code(1).stderr;
+    assert!(output.contains("its daemon does not start") && output.contains("lisen"), "{output}");
 }
 
 /// Only a machine with a newer glibc can fail this, such as one with Debian 13 or Ubuntu 24.04.
 #[test]
 fn the_binary_needs_no_newer_glibc_than_rhel_9_has() {
-    let headers = run(std::process::Command::new("objdump").arg("-p").arg(baton())).code(0).stdout;
+    let headers =
+        run(std::process::Command::new("objdump").arg("-p").arg(baton())).assert_code(0).stdout;
     let minor = |line: &str| line.split_once("GLIBC_2.")?.1.parse::<u32>().ok();
     assert!(headers.lines().filter_map(minor).max() <= Some(34), "{headers}");
 }

@@ -36,92 +36,94 @@ const CLOSE_PORT: &str = "nft add table inet wall \
     && nft 'add rule inet wall input tcp dport 7400 tcp flags & (syn | ack) == syn drop'";
 
 #[test]
-fn one_command_sets_up_three_servers_and_doctor_names_what_breaks_later() {
+fn one_command_sets_up_three_servers_and_doctor_reports_later_faults() {
     let package = debian_package();
-    let Some(lab) = Lab::of_three() else { return };
+    let Some(lab) = Lab::start_three() else { return };
     let (web1, web2, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
     web1.install_package(&package);
     lab.allow_ssh("web1");
-    web2.shell(ADD_ADMIN).code(0);
+    web2.shell(ADD_ADMIN).assert_code(0);
 
-    web1.shell("mv .ssh/known_hosts known").code(0);
-    let refused = web1.shell(INIT).code(2).stderr;
-    assert!(refused.contains("the host key is not known here"), "{refused}");
-    assert!(refused.contains("accept it: ssh admin@web2"), "{refused}");
+    web1.shell("mv .ssh/known_hosts known").assert_code(0);
+    let rejected = web1.shell(INIT).assert_code(2).stderr;
+    assert!(rejected.contains("the host key is not known here"), "{rejected}");
+    assert!(rejected.contains("accept it: ssh admin@web2"), "{rejected}");
     assert_ne!(web1.shell("ls /var/lib/baton/root.key").code, 0, "nothing was changed");
-    web1.shell("mv known .ssh/known_hosts").code(0);
+    web1.shell("mv known .ssh/known_hosts").assert_code(0);
 
     // Settings of the first server are not for the others, and theirs are kept.
-    web1.shell("echo 'zone = \"rack-1\"' >>/etc/baton/node.toml").code(0);
+    web1.shell("echo 'zone = \"rack-1\"' >>/etc/baton/node.toml").assert_code(0);
     lb1.put_file("/etc/baton/node.toml", "zone = \"rack-2\"\n");
     web1.put_file("/root/hosts.ini", "[web]\nweb1\n");
-    let refused = web1.shell("baton init acme --inventory hosts.ini").code(2).stderr;
+    let rejected = web1.shell("baton init acme --inventory hosts.ini").assert_code(2).stderr;
     let elsewhere =
         "ansible-inventory -i hosts.ini --list | ssh -A root@web1 baton init MESH --inventory -";
-    assert!(refused.contains(elsewhere), "{refused}");
+    assert!(rejected.contains(elsewhere), "{rejected}");
 
     web1.put_file("/root/hosts.json", INVENTORY);
-    let done = web1.shell("baton init acme --inventory hosts.json --limit web").code(0).stdout;
+    let done =
+        web1.shell("baton init acme --inventory hosts.json --limit web").assert_code(0).stdout;
     assert!(done.starts_with("web1: this server\n"), "{done}");
     assert!(done.contains("Recovery key"), "{done}");
     assert!(done.contains("frontend2: joined as a member\n"), "{done}");
     assert!(done.contains("all 2 servers reach each other\n"), "{done}");
-    let settings = web2.shell("cat /etc/baton/node.toml").code(0).stdout;
+    let settings = web2.shell("cat /etc/baton/node.toml").assert_code(0).stdout;
     assert_eq!(settings, "[groups.web.vars]\nport = \"8000\"\n");
 
     // As after a new server was added to the inventory.
-    let done = web1.shell("baton init acme --inventory - <hosts.json").code(0).stdout;
+    let done = web1.shell("baton init acme --inventory - <hosts.json").assert_code(0).stdout;
     assert!(done.contains("frontend2: was in the mesh already\n"), "{done}");
     assert!(done.contains("lb1: joined as a witness\n"), "{done}");
     assert!(done.contains("all 3 servers reach each other\nvoters: "), "{done}");
     assert!(done.contains("(any 1 may fail)\nnext: "), "{done}");
-    let nodes = web1.shell("baton server list -o json").code(0).stdout;
+    let nodes = web1.shell("baton server list -o json").assert_code(0).stdout;
     let nodes: Vec<Value> = serde_json::from_str(&nodes).unwrap();
-    let roles: Vec<_> = nodes.iter().map(|it| (&it["name"], &it["role"], &it["zone"])).collect();
+    let roles: Vec<_> =
+        nodes.iter().map(|node| (&node["name"], &node["role"], &node["zone"])).collect();
     let expected = serde_json::json!([
         ["lb1", "witness", "rack-2"],
         ["web1", "member", "rack-1"],
         ["web2", "member", null]
     ]);
     assert_eq!(serde_json::to_value(roles).unwrap(), expected);
-    web2.shell("dpkg --verify baton && dpkg --status baton").code(0);
+    web2.shell("dpkg --verify baton && dpkg --status baton").assert_code(0);
 
-    let again = web1.shell(&format!("{INIT} -o json")).code(0).stdout;
+    let again = web1.shell(&format!("{INIT} -o json")).assert_code(0).stdout;
     let again: Value = serde_json::from_str(&again).unwrap();
     assert_eq!((&again["changed"], &again["members"]), (&serde_json::json!([]), &3.into()));
 
     let doctor = command(TROUBLESHOOTING, "baton doctor");
-    let well = doctor.run(&lab).code(0).stdout;
+    let well = doctor.run(&lab).assert_code(0).stdout;
     assert_eq!(well, "all is well\n");
 
-    web2.shell(CLOSE_PORT).code(0);
-    let closed = lb1.shell("baton doctor").code(4).stdout;
-    let [first, second] =
-        [lb1, web1].map(|it| format!("ufw allow proto tcp from {} to any port 7400", it.address));
+    web2.shell(CLOSE_PORT).assert_code(0);
+    let closed = lb1.shell("baton doctor").assert_code(4).stdout;
+    let [first, second] = [lb1, web1]
+        .map(|server| format!("ufw allow proto tcp from {} to any port 7400", server.address));
     let expected = format!(
         "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
                     on web2: {first}\n    on web2: {second}\n    or the same in another firewall\n"
     );
     assert_eq!(closed, expected);
-    web2.shell("nft flush ruleset").code(0);
+    web2.shell("nft flush ruleset").assert_code(0);
 
-    lb1.shell("systemctl stop baton").code(0);
-    let here = lb1.shell("baton doctor").code(4).stdout;
+    lb1.shell("systemctl stop baton").assert_code(0);
+    let here = lb1.shell("baton doctor").assert_code(4).stdout;
     assert!(
         here.starts_with("this server: the daemon does not run\n    systemctl restart"),
         "{here}"
     );
     wait("the others notice", || {
-        let found = doctor.run(&lab).code(4).stdout;
+        let found = doctor.run(&lab).assert_code(4).stdout;
         found.contains("lb1: the daemon does not run\n    on lb1: systemctl restart").then_some(())
     });
-    lb1.shell("systemctl start baton").code(0);
+    lb1.shell("systemctl start baton").assert_code(0);
     wait("all is well again", || (web1.shell("baton doctor").code == 0).then_some(()));
 
     // People can act while the founding server is down, but not on the balancer.
-    web1.shell("systemctl stop baton").code(0);
-    let order = "baton group set web --min-healthy 2s";
-    wait("another leader", || (web2.shell(order).code == 0).then_some(()));
-    let refused = lb1.shell(order).code(2).stderr;
-    assert!(refused.contains("this server has no key"), "{refused}");
+    web1.shell("systemctl stop baton").assert_code(0);
+    let set_command = "baton group set web --min-healthy 2s";
+    wait("another leader", || (web2.shell(set_command).code == 0).then_some(()));
+    let rejected = lb1.shell(set_command).assert_code(2).stderr;
+    assert!(rejected.contains("this server has no key"), "{rejected}");
 }

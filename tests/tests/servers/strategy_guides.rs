@@ -1,8 +1,8 @@
 //! The guides to two instances side by side, rolling and blue-green, word for word, with gunicorn on booted servers.
 
-use baton_tests::client::Client;
-use baton_tests::guide::{Step, first_steps, steps};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::LoadClient;
+use baton_tests::guide::{GuideStep, first_steps, steps};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 
 const SIDE_BY_SIDE: &str = include_str!("../../steps/side-by-side.txt");
@@ -28,8 +28,8 @@ command = ["gunicorn", "--threads", "4", "--bind", "0.0.0.0:${port}", "shop"]
 http = "http://127.0.0.1:${port}/"
 "#;
 
-fn build(server: &Server, version: &str) {
-    server.shell("rm -rf /root/build").code(0);
+fn build(server: &LabServer, version: &str) {
+    server.shell("rm -rf /root/build").assert_code(0);
     let deadline = if version == "bad" { "deadline = \"3s\"" } else { "" };
     server.put_file("/root/build/baton.toml", format!("{RELEASE}{deadline}"));
     server.put_file("/root/build/shop.py", SHOP);
@@ -37,9 +37,9 @@ fn build(server: &Server, version: &str) {
     server.put_file(&format!("/root/build/static/{version}.css"), version);
 }
 
-fn deploy(server: &Server, version: &str, code: i32) {
+fn deploy(server: &LabServer, version: &str, code: i32) {
     build(server, version);
-    server.shell(&format!("baton deploy /root/build -g web --version {version}")).code(code);
+    server.shell(&format!("baton deploy /root/build -g web --version {version}")).assert_code(code);
 }
 
 /// Forms a mesh whose group runs v1 in one slot.
@@ -50,7 +50,7 @@ fn start(names: &[&str]) -> Option<Lab> {
         lab[name].put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = \"8000\" }\n");
     }
     lab.form_mesh();
-    lab["web1"].shell("baton group set web --min-healthy 1s").code(0);
+    lab["web1"].shell("baton group set web --min-healthy 1s").assert_code(0);
     deploy(&lab["web1"], "v1", 0);
     Some(lab)
 }
@@ -59,7 +59,7 @@ fn start(names: &[&str]) -> Option<Lab> {
 fn add_slots(lab: &Lab, section: &str) {
     for step in steps(SIDE_BY_SIDE, section) {
         step.follow(lab, 0);
-        if let Step::Run { server, command: "systemctl restart baton" } = step {
+        if let GuideStep::Run { server, command: "systemctl restart baton" } = step {
             let shows =
                 format!("baton rollout show -g web | grep '^{server} .* active  *available'");
             wait("the mesh knows the slot", || (lab[server].shell(&shows).code == 0).then_some(()));
@@ -67,7 +67,7 @@ fn add_slots(lab: &Lab, section: &str) {
     }
 }
 
-fn get(server: &Server, address: &str) -> String {
+fn get(server: &LabServer, address: &str) -> String {
     server.shell(&format!("curl --silent --fail --max-time 30 '{address}'")).stdout
 }
 
@@ -76,14 +76,14 @@ fn two_ports_allow_rolling_and_blue_green_without_a_failed_request() {
     let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
     let (web, balancer) = (&lab["web1"], &lab["lb1"]);
     lab.start_balancer();
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
     add_slots(&lab, "By port");
     build(web, "v2");
     first_steps(ROLLING).iter().for_each(|step| step.follow(&lab, 0));
     build(web, "v3");
     let mut served = Vec::new();
     for step in first_steps(BLUE_GREEN) {
-        let Step::Run { command, .. } = step else { panic!("{step:?}") };
+        let GuideStep::Run { command, .. } = step else { panic!("{step:?}") };
         let waits = command.starts_with("baton deploy");
         step.follow(&lab, if waits { 4 } else { 0 });
         if waits || command.ends_with("--wait") || command.contains("rollback") {
@@ -97,7 +97,7 @@ fn two_ports_allow_rolling_and_blue_green_without_a_failed_request() {
 }
 
 #[test]
-fn a_template_unit_is_adopted_with_two_slots_and_a_lack_of_memory_is_named() {
+fn template_unit_is_adopted_with_two_slots_and_plan_warns_of_low_memory() {
     let Some(lab) = Lab::start(["web1"]) else { return };
     let web = &lab["web1"];
     lab.install_baton();
@@ -143,14 +143,14 @@ fn a_socket_lets_one_server_deploy_without_a_failed_request() {
     let Some(lab) = start(&["web1"]) else { return };
     let web = &lab["web1"];
     add_slots(&lab, "By socket");
-    let client = Client::browse((web.address, 8000).into(), 150);
+    let client = LoadClient::browse((web.address, 8000).into(), 150);
     for (version, code) in [("v2", 0), ("bad", 3), ("v3", 0)] {
         deploy(web, version, code);
     }
     let served = client.finish_after(2_000);
     eprintln!("{served:?}");
     assert_eq!(served.failed, 0, "{served:?}");
-    web.shell("systemctl disable baton").code(0);
+    web.shell("systemctl disable baton").assert_code(0);
     web.reboot();
     wait("only v3 starts without baton", || {
         (get(web, "http://web1:8000/?[1-9]") == "v3".repeat(9)).then_some(())

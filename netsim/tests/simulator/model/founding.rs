@@ -29,7 +29,7 @@ use super::state::HOLDERS;
 
 /// Names that commands need.
 #[derive(Clone)]
-pub(crate) struct Setting {
+pub(crate) struct RolloutIds {
     pub(crate) group: GroupName,
     pub(crate) rollout: RolloutId,
     pub(crate) release: ReleaseId,
@@ -47,7 +47,11 @@ pub(crate) fn node(holder: usize) -> NodeId {
     NodeId(key(u8::try_from(holder).unwrap() + 1).public())
 }
 
-pub(crate) fn say(cluster: &mut ClusterState, by: usize, command: ClusterCommand) -> bool {
+pub(crate) fn apply_command(
+    cluster: &mut ClusterState,
+    by: usize,
+    command: ClusterCommand,
+) -> bool {
     let (root, key) = (key(200), key(u8::try_from(by).unwrap() + 1));
     let operator = signer(&root);
     let author =
@@ -65,11 +69,11 @@ pub(crate) fn candidate(certificate: NodeCertificate, holder: usize) -> JoinCand
 }
 
 /// Founds a mesh of all holders, which run an old release, with a rollout of a new one in progress.
-pub(crate) fn founded() -> (ClusterState, Setting) {
+pub(crate) fn found_mesh() -> (ClusterState, RolloutIds) {
     let (root, mut cluster) = (key(200), ClusterState::default());
     let signer = signer(&root);
     let group: GroupName = "web".parse().unwrap();
-    let mut ok = |by, command| assert!(say(&mut cluster, by, command));
+    let mut ok = |by, command| assert!(apply_command(&mut cluster, by, command));
     ok(
         0,
         ClusterCommand::Found {
@@ -82,7 +86,7 @@ pub(crate) fn founded() -> (ClusterState, Setting) {
     let voters = [(VoterId(1), node(0))].into();
     let voters = CommittedEntry::Voters(VoterSet { voters, ..VoterSet::default() });
     cluster.apply(cluster.applied().next(), &voters);
-    let mut ok = |by, command| assert!(say(&mut cluster, by, command));
+    let mut ok = |by, command| assert!(apply_command(&mut cluster, by, command));
     let (name, expires) = ("model".parse().unwrap(), UnixTime(100));
     let terms =
         TokenTerms { expires, uses: 9, role: MemberRole::Member, rights: ServerRights::all() };
@@ -124,17 +128,17 @@ pub(crate) fn founded() -> (ClusterState, Setting) {
     let change =
         PolicyChange { max_unavailable: Some("1".parse().unwrap()), ..PolicyChange::default() };
     ok(0, ClusterCommand::SetGroup { group: group.clone(), change, person: String::new() });
-    let mut setting = Setting { group, rollout: RolloutId::default(), release: old };
-    roll_out(&mut cluster, &mut setting);
-    let done = Decision { verdict: Some(RolloutVerdict::Done), ..setting.decision(&cluster) };
-    assert!(say(&mut cluster, 0, ClusterCommand::Decide(done)));
-    setting.release = release;
-    roll_out(&mut cluster, &mut setting);
-    (cluster, setting)
+    let mut ids = RolloutIds { group, rollout: RolloutId::default(), release: old };
+    roll_out(&mut cluster, &mut ids);
+    let done = Decision { verdict: Some(RolloutVerdict::Done), ..ids.decision(&cluster) };
+    assert!(apply_command(&mut cluster, 0, ClusterCommand::Decide(done)));
+    ids.release = release;
+    roll_out(&mut cluster, &mut ids);
+    (cluster, ids)
 }
 
-pub(crate) fn roll_out(cluster: &mut ClusterState, setting: &mut Setting) {
-    let (group, release) = (setting.group.clone(), setting.release);
+pub(crate) fn roll_out(cluster: &mut ClusterState, ids: &mut RolloutIds) {
+    let (group, release) = (ids.group.clone(), ids.release);
     let expected = cluster.groups()[&group].generation;
     let new = NewRollout {
         group,
@@ -145,11 +149,11 @@ pub(crate) fn roll_out(cluster: &mut ClusterState, setting: &mut Setting) {
         skips_guard: false,
         allow_downtime: false,
     };
-    assert!(say(cluster, 0, ClusterCommand::CreateRollout(new)));
-    setting.rollout = RolloutId(cluster.applied());
+    assert!(apply_command(cluster, 0, ClusterCommand::CreateRollout(new)));
+    ids.rollout = RolloutId(cluster.applied());
 }
 
-impl Setting {
+impl RolloutIds {
     pub(crate) fn decision(&self, cluster: &ClusterState) -> Decision {
         Decision {
             rollout: self.rollout,

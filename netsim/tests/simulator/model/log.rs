@@ -8,22 +8,22 @@ use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::command::{CloseProof, ClusterCommand, Decision};
 use baton_rollout::cluster::permit::{PermitKind, PermitPhase};
 
-use super::founding::{Setting, founded, node, say};
-use super::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};
+use super::founding::{RolloutIds, apply_command, found_mesh, node};
+use super::state::{Bounds, EntryIndex, HOLDERS, Mistake, ModelEntry, OpenPermit};
 
-pub(crate) struct Grants {
+pub(crate) struct PermitModel {
     pub(crate) bounds: Bounds,
     pub(crate) mistake: Option<Mistake>,
-    pub(crate) founded: ClusterState,
-    pub(crate) setting: Setting,
+    pub(crate) initial: ClusterState,
+    pub(crate) ids: RolloutIds,
     /// Results of the logs seen so far.
-    pub(crate) known: Mutex<HashMap<Vec<Said>, Arc<[Held; HOLDERS]>>>,
+    pub(crate) cache: Mutex<HashMap<Vec<ModelEntry>, Arc<[OpenPermit; HOLDERS]>>>,
 }
 
-impl Grants {
+impl PermitModel {
     pub(crate) fn new(bounds: Bounds, mistake: Option<Mistake>) -> Self {
-        let (founded, setting) = founded();
-        Self { bounds, mistake, founded, setting, known: Mutex::default() }
+        let (founded, setting) = found_mesh();
+        Self { bounds, mistake, initial: founded, ids: setting, cache: Mutex::default() }
     }
 
     pub(crate) fn has(&self, mistake: Mistake) -> bool {
@@ -31,13 +31,13 @@ impl Grants {
     }
 
     /// Returns the holders' permits after this log, by the real fleet.
-    pub(crate) fn held(&self, log: &[Said]) -> Arc<[Held; HOLDERS]> {
-        if let Some(known) = self.known.lock().unwrap().get(log) {
+    pub(crate) fn permits_after(&self, log: &[ModelEntry]) -> Arc<[OpenPermit; HOLDERS]> {
+        if let Some(known) = self.cache.lock().unwrap().get(log) {
             return Arc::clone(known);
         }
-        let mut cluster = self.founded.clone();
-        for said in log {
-            self.tell(&mut cluster, *said);
+        let mut cluster = self.initial.clone();
+        for entry in log {
+            self.apply_entry(&mut cluster, *entry);
         }
         let held = core::array::from_fn(|holder| {
             let permit = cluster.permit_of(node(holder))?;
@@ -47,50 +47,50 @@ impl Grants {
                     Some((incarnation.0 as u8, nonce.0 as u8))
                 }
             };
-            let place = permit.id.granted_at.0 - self.founded.applied().0 - 1;
-            Some((u8::try_from(place).unwrap(), begun))
+            let index = permit.id.granted_at.0 - self.initial.applied().0 - 1;
+            Some((u8::try_from(index).unwrap(), begun))
         });
         let held = Arc::new(held);
-        self.known.lock().unwrap().insert(log.to_vec(), Arc::clone(&held));
+        self.cache.lock().unwrap().insert(log.to_vec(), Arc::clone(&held));
         held
     }
 
-    pub(crate) fn tell(&self, cluster: &mut ClusterState, said: Said) {
-        let id = |place: Place| PermitId {
-            granted_at: LogIndex(self.founded.applied().0 + 1 + u64::from(place)),
+    pub(crate) fn apply_entry(&self, cluster: &mut ClusterState, entry: ModelEntry) {
+        let id = |index: EntryIndex| PermitId {
+            granted_at: LogIndex(self.initial.applied().0 + 1 + u64::from(index)),
             ordinal: 0,
         };
         let incarnation_of = |number: u8| Incarnation(u64::from(number));
-        let (by, command) = match said {
-            Said::Nothing => return,
-            Said::Grant { to } => {
+        let (by, command) = match entry {
+            ModelEntry::Nothing => return,
+            ModelEntry::Grant { to } => {
                 let grants = [(node(to), PermitKind::Restart)].into();
-                (0, ClusterCommand::Decide(Decision { grants, ..self.setting.decision(cluster) }))
+                (0, ClusterCommand::Decide(Decision { grants, ..self.ids.decision(cluster) }))
             }
-            Said::Begin { by, permit, incarnation: at, nonce } => {
+            ModelEntry::Begin { by, permit, incarnation: at, nonce } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 (by, ClusterCommand::Begin { permit, incarnation, nonce: Nonce(u64::from(nonce)) })
             }
-            Said::Ready { by, permit, incarnation: at } => {
+            ModelEntry::Ready { by, permit, incarnation: at } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
-                let Setting { release, rollout, .. } = self.setting;
+                let RolloutIds { release, rollout, .. } = self.ids;
                 let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
                 (by, ClusterCommand::Close { permit, incarnation, proof })
             }
-            Said::NeverBegan { by, permit, incarnation: at } => {
+            ModelEntry::NeverBegan { by, permit, incarnation: at } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 (by, ClusterCommand::Close { permit, incarnation, proof: CloseProof::NeverBegan })
             }
-            Said::Serves { by, permit, incarnation: at, begun } => {
+            ModelEntry::Serves { by, permit, incarnation: at, begun } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
-                let release = self.setting.release;
+                let release = self.ids.release;
                 let proof = CloseProof::Serves { release, begun: Nonce(u64::from(begun)) };
                 (by, ClusterCommand::Close { permit, incarnation, proof })
             }
-            Said::Live { by, incarnation: at } => {
+            ModelEntry::Live { by, incarnation: at } => {
                 (by, ClusterCommand::Live { incarnation: incarnation_of(at) })
             }
-            Said::Override { permit, begun } => {
+            ModelEntry::Override { permit, begun } => {
                 let (reason, person) = (String::new(), String::new());
                 let begun = begun.map(|(at, nonce)| PermitPhase::Begun {
                     incarnation: incarnation_of(at),
@@ -100,14 +100,14 @@ impl Grants {
                 (0, ClusterCommand::Override { permit, phase, fenced: false, reason, person })
             }
         };
-        say(cluster, by, command); // the fleet may refuse it
+        apply_command(cluster, by, command); // the fleet may refuse it
     }
 
     /// Returns whether the entry has an effect after the log. A refused entry is left out, as it may arrive later
     /// instead.
-    pub(crate) fn changes(&self, log: &[Said], said: Said) -> bool {
-        let longer = [log, &[said]].concat();
-        let new_incarnation = matches!(said, Said::Live { .. }) && !log.contains(&said);
-        new_incarnation || self.held(&longer) != self.held(log)
+    pub(crate) fn has_effect(&self, log: &[ModelEntry], entry: ModelEntry) -> bool {
+        let longer = [log, &[entry]].concat();
+        let new_incarnation = matches!(entry, ModelEntry::Live { .. }) && !log.contains(&entry);
+        new_incarnation || self.permits_after(&longer) != self.permits_after(log)
     }
 }

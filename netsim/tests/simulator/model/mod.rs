@@ -10,20 +10,20 @@
 
 mod founding;
 mod log;
-mod moves;
 mod state;
+mod transitions;
 
 use std::collections::BTreeSet;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use log::Grants;
+use log::PermitModel;
 use state::{Bounds, Mistake};
 
 /// Runs the model to its end, or to the first property that does not hold.
-fn check(bounds: Bounds, mistake: Option<Mistake>) -> impl Checker<Grants> {
+fn check(bounds: Bounds, mistake: Option<Mistake>) -> impl Checker<PermitModel> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let checker = Grants::new(bounds, mistake).checker().threads(threads);
+    let checker = PermitModel::new(bounds, mistake).checker().threads(threads);
     checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join()
 }
 
@@ -31,15 +31,16 @@ fn check(bounds: Bounds, mistake: Option<Mistake>) -> impl Checker<Grants> {
 const ONE_LEADER: Bounds =
     Bounds { terms: 1, entries: 6, grants: 2, nonces: 1, crashes: 0, overrides: 1 };
 const TWO_LEADERS: Bounds = Bounds { terms: 2, ..ONE_LEADER };
-const A_CRASH: Bounds = Bounds { crashes: 1, ..ONE_LEADER };
+const ONE_CRASH: Bounds = Bounds { crashes: 1, ..ONE_LEADER };
 /// Single holder, which may ask again after a crash.
-const ASKS_ANEW: Bounds = Bounds { grants: 1, nonces: 2, ..A_CRASH };
+const RETRY_AFTER_CRASH: Bounds = Bounds { grants: 1, nonces: 2, ..ONE_CRASH };
 /// Single holder, which asks once more while a proof of its own is on its way.
-const ASKS_ONCE_MORE: Bounds = Bounds { entries: 7, nonces: 3, overrides: 0, ..ASKS_ANEW };
+const RETRY_DURING_PROOF: Bounds =
+    Bounds { entries: 7, nonces: 3, overrides: 0, ..RETRY_AFTER_CRASH };
 
 #[test]
-fn nothing_that_can_happen_takes_two_down() {
-    for bounds in [TWO_LEADERS, A_CRASH] {
+fn no_interleaving_takes_two_holders_down() {
+    for bounds in [TWO_LEADERS, ONE_CRASH] {
         let checker = check(bounds, None);
         println!("{bounds:?}: {} states", checker.unique_state_count());
         checker.assert_properties();
@@ -47,8 +48,8 @@ fn nothing_that_can_happen_takes_two_down() {
 }
 
 #[test]
-fn a_permit_that_is_given_back_moves_nothing() {
-    for bounds in [ASKS_ANEW, ASKS_ONCE_MORE] {
+fn returned_permit_never_takes_a_service_down() {
+    for bounds in [RETRY_AFTER_CRASH, RETRY_DURING_PROOF] {
         let checker = check(bounds, None);
         println!("{bounds:?}: {} states", checker.unique_state_count());
         let found: Vec<_> = checker.discoveries().into_keys().collect();
@@ -68,7 +69,7 @@ fn the_model_finds_mistakes() {
     assert!(acts.contains(two_down) || acts.contains(uncovered), "{acts:?}");
     let forgets = found(ONE_LEADER, Mistake::ForgetsHandBack);
     assert!(forgets.contains(two_down) || forgets.contains(uncovered), "{forgets:?}");
-    let gives_back = found(ASKS_ANEW, Mistake::GivesBackAndActs);
+    let gives_back = found(RETRY_AFTER_CRASH, Mistake::GivesBackAndActs);
     assert!(gives_back.contains(uncovered), "{gives_back:?}");
     let alone = found(TWO_LEADERS, Mistake::AgreesAlone);
     assert!(alone.contains("what was agreed stays"), "{alone:?}");

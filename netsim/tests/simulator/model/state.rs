@@ -29,10 +29,10 @@ pub(crate) struct Bounds {
 }
 
 /// Index in the log, from 0, after the entries that founded the mesh.
-pub(crate) type Place = u8;
+pub(crate) type EntryIndex = u8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Said {
+pub(crate) enum ModelEntry {
     /// First entry of a leader's term (section 5.4.2 of the paper).
     Nothing,
     Grant {
@@ -40,24 +40,24 @@ pub(crate) enum Said {
     },
     Begin {
         by: usize,
-        permit: Place,
+        permit: EntryIndex,
         incarnation: u8,
         nonce: u8,
     },
     Ready {
         by: usize,
-        permit: Place,
+        permit: EntryIndex,
         incarnation: u8,
     },
     NeverBegan {
         by: usize,
-        permit: Place,
+        permit: EntryIndex,
         incarnation: u8,
     },
     /// The service serves, whatever an earlier incarnation began under this number.
     Serves {
         by: usize,
-        permit: Place,
+        permit: EntryIndex,
         incarnation: u8,
         begun: u8,
     },
@@ -67,7 +67,7 @@ pub(crate) enum Said {
     },
     /// An operator overrides a permit in this phase, without stating that its holder is fenced.
     Override {
-        permit: Place,
+        permit: EntryIndex,
         begun: Option<(u8, u8)>,
     },
 }
@@ -76,20 +76,20 @@ pub(crate) enum Said {
 pub(crate) struct Voter {
     pub(crate) term: u8,
     pub(crate) leads: bool,
-    pub(crate) log: Vec<(u8, Said)>,
+    pub(crate) log: Vec<(u8, ModelEntry)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Holder {
     /// Number of entries that the holder has applied.
-    pub(crate) seen: usize,
+    pub(crate) applied: usize,
     pub(crate) incarnation: u8,
     pub(crate) nonces: u8,
     /// Permit and number of its request in this incarnation.
-    pub(crate) asks: Option<(Place, u8)>,
-    pub(crate) handed_back: Option<Place>,
+    pub(crate) request: Option<(EntryIndex, u8)>,
+    pub(crate) handed_back: Option<EntryIndex>,
     /// Permit that its journal has as begun. It survives a crash.
-    pub(crate) begun: Option<Place>,
+    pub(crate) begun: Option<EntryIndex>,
     /// Whether its journal has a move that it is about to make.
     pub(crate) acts: bool,
     pub(crate) down: bool,
@@ -101,12 +101,12 @@ pub(crate) struct State {
     /// Voters in any order, as they are all alike.
     pub(crate) voters: Vec<Voter>,
     /// Entries that a majority of the voters once had, in the term of their leader.
-    pub(crate) agreed: Vec<Said>,
+    pub(crate) committed: Vec<ModelEntry>,
     /// Whether a leader committed other entries than were committed before.
     pub(crate) diverged: bool,
     pub(crate) holders: Vec<Holder>,
     /// All messages ever sent to a leader. Each may arrive at any time.
-    pub(crate) words: BTreeSet<Said>,
+    pub(crate) messages: BTreeSet<ModelEntry>,
     pub(crate) crashes: u8,
     pub(crate) overrides: u8,
 }
@@ -118,25 +118,25 @@ pub(crate) enum Action {
     /// The first, a leader, copies its log to the second.
     Replicate(usize, usize),
     /// A leader appends a grant or a received message.
-    Append(usize, Said),
+    Append(usize, ModelEntry),
     /// A holder applies entries until its own permit changes.
     Learn(usize, usize),
-    Ask(usize, Place),
+    Ask(usize, EntryIndex),
     /// A holder's request has expired.
     GiveUp(usize),
-    HandBack(usize, Place),
+    HandBack(usize, EntryIndex),
     /// A holder whose service an earlier incarnation left running gives back what that one began.
-    GiveBack(usize, Place),
+    GiveBack(usize, EntryIndex),
     /// A holder records in its journal that it moves.
-    Record(usize, Place),
+    Record(usize, EntryIndex),
     Act(usize),
     /// The new release is in service.
     Serve(usize),
-    SayReady(usize, Place),
+    ReportReady(usize, EntryIndex),
     /// A holder's daemon crashes and restarts. Its service stays as it is.
     Crash(usize),
-    Override(Place, Option<(u8, u8)>),
+    Override(EntryIndex, Option<(u8, u8)>),
 }
 
 /// Open permit of a holder in some log: its index, and the incarnation and number that began it.
-pub(crate) type Held = Option<(Place, Option<(u8, u8)>)>;
+pub(crate) type OpenPermit = Option<(EntryIndex, Option<(u8, u8)>)>;

@@ -1,7 +1,7 @@
 //! An engine, its client and the daemon are killed at each step of a rollout. Exactly one container runs afterward, the right one.
 
-use baton_tests::lab::{Lab, Server};
-use baton_tests::programs::baton;
+use baton_tests::binaries::baton;
+use baton_tests::lab::{Lab, LabServer};
 use serde_json::Value;
 
 /// Steps of one server, from the arrival of the image until its container is ready.
@@ -12,10 +12,10 @@ const RELEASE: &str =
     "service = 'shop'\n[container]\n[ready]\nhttp = 'http://127.0.0.1/'\ninterval = '300ms'\n";
 
 /// Prints the number of containers that have a process, whatever the engine says.
-const COUNT: &str = "ps -C serve -o pidns= | sort -u | wc -l";
+const COUNT_CONTAINERS: &str = "ps -C serve -o pidns= | sort -u | wc -l";
 
 /// Prints the id of the daemon's process.
-const DAEMON: &str = "systemctl show -P MainPID baton";
+const DAEMON_PID: &str = "systemctl show -P MainPID baton";
 
 fn start(engine: &str) -> Option<Lab> {
     let lab = Lab::start(["web1"])?;
@@ -35,14 +35,14 @@ fn start(engine: &str) -> Option<Lab> {
 }
 
 /// Rolls out a version. At the step, it kills the processes of the server whose ids the command `victims` prints.
-fn roll_out(web: &Server, version: &str, step: &str, victims: &str) {
+fn roll_out(web: &LabServer, version: &str, step: &str, victims: &str) {
     web.output(&format!("systemctl set-environment BATON_FAILPOINT={step} && systemctl restart baton && systemctl unset-environment BATON_FAILPOINT"));
     let deploy = format!("baton deploy --image shop:{version} -g web --no-wait");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             web.wait_for(&format!("baton rollout list -g web | grep -w {version} || {deploy}"))
         });
-        web.wait_for(&format!("ps -o state= $({DAEMON}) | grep T"));
+        web.wait_for(&format!("ps -o state= $({DAEMON_PID}) | grep T"));
         web.wait_for(&format!("kill -9 $({victims})"));
         web.shell("systemctl kill --kill-whom=main --signal=CONT baton");
     });
@@ -59,44 +59,47 @@ fn kill_at_each_step(engine: &str, victims: &str) {
         let view: Value =
             serde_json::from_str(&web.output("baton rollout show -g web -o json")).unwrap();
         eprintln!("{victims} at {step}: {}", view["phase"]);
-        let right = match view["phase"].as_str() {
+        let expected = match view["phase"].as_str() {
             Some("done") => &view["version"],
-            Some("rolled-back") if victims != DAEMON => &view["previous"],
+            Some("rolled-back") if victims != DAEMON_PID => &view["previous"],
             _ => panic!("{victims} at {step}: {view}"),
         };
         // After a late kill, systemd may still be restarting the container.
-        web.wait_for(&format!("[ $(curl -sf -m 30 localhost) = {right} ] && [ $({COUNT}) = 1 ] && [ $({engine} ps -aq | wc -l) = 1 ]"));
+        web.wait_for(&format!("[ $(curl -sf -m 30 localhost) = {expected} ] && [ $({COUNT_CONTAINERS}) = 1 ] && [ $({engine} ps -aq | wc -l) = 1 ]"));
     }
 }
 
 /// Gives each kind of victim a server of its own, as these tests mostly wait.
 fn kill_each(engine: &str, owner: &str) {
     std::thread::scope(|scope| {
-        for victims in [format!("pidof {owner}"), format!("pidof {engine}"), DAEMON.to_owned()] {
+        for victims in [format!("pidof {owner}"), format!("pidof {engine}"), DAEMON_PID.to_owned()]
+        {
             scope.spawn(move || kill_at_each_step(engine, &victims));
         }
     });
 }
 
 #[test]
-fn one_container_of_docker_runs_whatever_is_killed() {
+fn docker_runs_one_container_after_any_kill() {
     kill_each("docker", "dockerd");
 }
 
 /// A kill between the start of a container and Docker's record of it is too rare to wait for. The test undoes the record instead.
 #[test]
-fn a_container_that_docker_has_forgotten_does_not_keep_its_port() {
+fn container_forgotten_by_docker_releases_its_port() {
     let Some(lab) = start("docker") else { return };
     let web = &lab["web1"];
     let old = web.output("pgrep --oldest --exact httpd");
     let forget =
         r#"sed -i 's/"Running":true/"Running":false/' /var/lib/docker/containers/*/config.v2.json"#;
     web.output(&format!("kill -STOP $(pidof dockerd) && {forget} && kill -9 $(pidof dockerd)"));
-    web.wait_for(&format!("! kill -0 {old} && curl -sf -m 30 localhost && [ $({COUNT}) = 1 ]"));
+    web.wait_for(&format!(
+        "! kill -0 {old} && curl -sf -m 30 localhost && [ $({COUNT_CONTAINERS}) = 1 ]"
+    ));
 }
 
 /// podman has no daemon. A process `conmon` owns each container.
 #[test]
-fn one_container_of_podman_runs_whatever_is_killed() {
+fn podman_runs_one_container_after_any_kill() {
     kill_each("podman", "conmon");
 }

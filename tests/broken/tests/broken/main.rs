@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod container_kills;
-mod controls;
 mod kills;
 mod migration;
-mod orders;
+mod negative_controls;
+mod operator_commands;
 mod overrides;
 mod switch_kills;

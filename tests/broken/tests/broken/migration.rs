@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use baton_tests::mesh::{Mesh, wait};
-use baton_tests::programs::run;
+use baton_tests::binaries::run;
+use baton_tests::mesh::{TestMesh, wait};
 use baton_tests::skip::skip;
 
 /// User that runs the database: its server refuses to run as root.
@@ -14,7 +14,7 @@ const USER: &str = "nobody";
 
 /// Database server of this test alone. It listens only on a socket in its directory.
 struct Database {
-    programs: PathBuf,
+    bin_dir: PathBuf,
     dir: tempfile::TempDir,
     server: Child,
 }
@@ -26,24 +26,24 @@ impl Database {
         let programs = versions.map(|version| version.path().join("bin"));
         let programs = programs.filter(|it| it.join("initdb").exists()).max()?;
         let dir = tempfile::Builder::new().prefix("bt-db-").tempdir_in("/tmp").unwrap();
-        run(Command::new("chown").arg(USER).arg(dir.path())).code(0);
+        run(Command::new("chown").arg(USER).arg(dir.path())).assert_code(0);
         let data = dir.path().join("data");
-        let mut create = user(&programs.join("initdb"));
+        let mut create = unprivileged_command(&programs.join("initdb"));
         run(create.args(["--username=shop", "--auth=trust", "--no-sync", "--pgdata"]).arg(&data))
-            .code(0);
-        let mut server = user(&programs.join("postgres"));
+            .assert_code(0);
+        let mut server = unprivileged_command(&programs.join("postgres"));
         server.arg("-D").arg(&data).arg("-k").arg(dir.path()).args(["-c", "listen_addresses="]);
         let server = server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let database = Self { programs, server: server.spawn().unwrap(), dir };
+        let database = Self { bin_dir: programs, server: server.spawn().unwrap(), dir };
         wait("the database answers", || {
-            let ended = run(&mut database.query("CREATE TABLE migrations (version text)"));
-            (ended.code == 0).then_some(())
+            let output = run(&mut database.query("CREATE TABLE migrations (version text)"));
+            (output.code == 0).then_some(())
         });
         Some(database)
     }
 
     fn query(&self, sql: &str) -> Command {
-        let mut psql = Command::new(self.programs.join("psql"));
+        let mut psql = Command::new(self.bin_dir.join("psql"));
         psql.arg("--host").arg(self.dir.path());
         psql.args(["--username=shop", "--no-psqlrc", "--tuples-only", "--no-align", "postgres"]);
         psql.args(["--command", sql]);
@@ -51,9 +51,9 @@ impl Database {
     }
 
     /// Returns how often a release was migrated.
-    fn migrations(&self, version: &str) -> u32 {
+    fn migration_count(&self, version: &str) -> u32 {
         let sql = format!("SELECT count(*) FROM migrations WHERE version = '{version}'");
-        run(&mut self.query(&sql)).code(0).stdout.trim().parse().unwrap()
+        run(&mut self.query(&sql)).assert_code(0).stdout.trim().parse().unwrap()
     }
 }
 
@@ -64,20 +64,20 @@ impl Drop for Database {
     }
 }
 
-fn user(program: &Path) -> Command {
+fn unprivileged_command(program: &Path) -> Command {
     let mut command = Command::new("runuser");
     command.args(["-u", USER, "--"]).arg(program).current_dir("/");
     command
 }
 
 /// Writes a release whose migration goes on for three seconds after its change.
-fn release(mesh: &Mesh, database: &Database, version: &str) -> String {
+fn release(mesh: &TestMesh, database: &Database, version: &str) -> String {
     let source = PathBuf::from(mesh.release(version, ""));
     let program = source.join("migrate");
     let script = format!(
         "#!/bin/sh\n{}/psql --host={} --username=shop postgres --command \"INSERT INTO migrations VALUES \
          ('{version}')\" && sleep 3\n",
-        database.programs.display(),
+        database.bin_dir.display(),
         database.dir.path().display()
     );
     std::fs::write(&program, script).unwrap();
@@ -89,42 +89,44 @@ fn release(mesh: &Mesh, database: &Database, version: &str) -> String {
     source.to_str().unwrap().to_owned()
 }
 
-/// Deploys a release with a migration. The server that runs it is interrupted by `harm` at a step. Returns whether a
+/// Deploys a release with a migration. The server that runs it is interrupted by `inject_fault` at a step. Returns whether a
 /// person had to decide.
 fn migrate(
-    mesh: &mut Mesh,
+    mesh: &mut TestMesh,
     database: &Database,
     (version, step): (&str, &str),
-    harm: impl FnOnce(&mut Mesh, usize),
+    inject_fault: impl FnOnce(&mut TestMesh, usize),
 ) -> bool {
     let all = 0..mesh.nodes.len();
-    for at in all.clone() {
-        mesh.kill(at);
-        mesh.up_until(at, step);
+    for index in all.clone() {
+        mesh.kill_daemon(index);
+        mesh.start_with_failpoint(index, step);
     }
     mesh.settle();
     let source = release(mesh, database, version);
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version, "--no-wait"]).code(0);
-    let at = wait("a daemon is at its step", || all.clone().find(|at| mesh.is_frozen(*at)));
-    harm(mesh, at);
-    for other in all.filter(|other| *other != at) {
-        mesh.kill(other);
-        mesh.up(other); // without the failpoint
+    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", version, "--no-wait"])
+        .assert_code(0);
+    let index =
+        wait("a daemon is at its step", || all.clone().find(|index| mesh.is_frozen(*index)));
+    inject_fault(mesh, index);
+    for other in all.filter(|other| *other != index) {
+        mesh.kill_daemon(other);
+        mesh.start_daemon(other); // without the failpoint
     }
-    mesh.up(at);
+    mesh.start_daemon(index);
     mesh.settle();
-    let other = (at + 1) % mesh.nodes.len();
-    let waits = ["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"];
-    let ended = mesh.cli(other, &waits);
-    let is_unclear = ended.code == 4;
+    let other = (index + 1) % mesh.nodes.len();
+    let wait_args = ["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"];
+    let output = mesh.cli(other, &wait_args);
+    let is_unclear = output.code == 4;
     if is_unclear {
-        assert!(ended.stdout.contains("the task migrate was interrupted"), "{}", ended.stdout);
-        let is_done = database.migrations(version) == 1;
-        let order = if is_done { "done" } else { "again" };
-        mesh.cli(other, &["task", order, "migrate", "-g", "web"]).code(0);
-        mesh.cli(other, &waits).code(0);
+        assert!(output.stdout.contains("the task migrate was interrupted"), "{}", output.stdout);
+        let is_done = database.migration_count(version) == 1;
+        let decision = if is_done { "done" } else { "again" };
+        mesh.cli(other, &["task", decision, "migrate", "-g", "web"]).assert_code(0);
+        mesh.cli(other, &wait_args).assert_code(0);
     }
-    assert_eq!(database.migrations(version), 1, "{step}");
+    assert_eq!(database.migration_count(version), 1, "{step}");
     mesh.assert_version(version);
     is_unclear
 }
@@ -132,12 +134,12 @@ fn migrate(
 #[test]
 fn a_migration_that_is_interrupted_at_any_step_never_runs_twice() {
     let Some(database) = Database::start() else { return skip("PostgreSQL is not installed") };
-    let mut mesh = Mesh::start(3, "1");
+    let mut mesh = TestMesh::start(3, "1");
     mesh.deploy("v0");
-    let daemon_dies = |mesh: &mut Mesh, at: usize| mesh.kill(at);
-    let power_fails = |mesh: &mut Mesh, at: usize| {
-        mesh.kill(at);
-        mesh.kill_service(at);
+    let daemon_dies = |mesh: &mut TestMesh, index: usize| mesh.kill_daemon(index);
+    let power_fails = |mesh: &mut TestMesh, index: usize| {
+        mesh.kill_daemon(index);
+        mesh.kill_all_processes(index);
     };
     assert!(migrate(&mut mesh, &database, ("v1", "TaskRecorded"), daemon_dies));
     assert!(!migrate(&mut mesh, &database, ("v2", "TaskStarted"), daemon_dies));

@@ -4,10 +4,10 @@
 
 use baton_tests::blue_green::versions_during;
 use baton_tests::haproxy;
-use baton_tests::mesh::{Plan, wait};
+use baton_tests::load_test::LoadTest;
+use baton_tests::mesh::{MeshOptions, wait};
 use baton_tests::prober::{pid, probe};
 use baton_tests::processes::kill_all;
-use baton_tests::trial::Trial;
 
 /// Steps of one server, from its permit until blue has stopped.
 const STEPS: [&str; 10] = [
@@ -24,14 +24,16 @@ const STEPS: [&str; 10] = [
 ];
 
 /// Node that stands still at the step.
-const NODE: usize = 2;
+const FROZEN_NODE: usize = 2;
 
 /// Calls `kill` at a step of one rollout after the other, with the version of green.
-fn kill_at(step: &str, kill: impl Fn(&mut Trial, &str)) {
+fn kill_at(step: &str, kill: impl Fn(&mut LoadTest, &str)) {
     let Some(program) = haproxy::find() else { return };
-    let mut trial =
-        Trial::start(&program, Plan { nodes: 3, side_by_side: true, ..Plan::default() });
-    let (dir, front) = (trial.mesh.dir().to_owned(), trial.balancer.haproxy.front);
+    let mut trial = LoadTest::start(
+        &program,
+        MeshOptions { nodes: 3, side_by_side: true, ..MeshOptions::default() },
+    );
+    let (dir, front) = (trial.mesh.dir().to_owned(), trial.balancer.haproxy.frontend_port);
     trial.mesh.add_config(
         1,
         &format!(
@@ -39,7 +41,7 @@ fn kill_at(step: &str, kill: impl Fn(&mut Trial, &str)) {
             dir.display()
         ),
     );
-    trial.mesh.order("group set web --strategy blue-green --gates mark --keep 0s", 0);
+    trial.mesh.run_line("group set web --strategy blue-green --gates mark --keep 0s", 0);
     let steps = if std::env::var_os("BATON_ALL_STEPS").is_some() { &STEPS[..] } else { &[step] };
     for step in steps {
         let is_unproven = |version: &str| version != "v1" && !dir.join(version).exists();
@@ -49,16 +51,19 @@ fn kill_at(step: &str, kill: impl Fn(&mut Trial, &str)) {
 }
 
 /// Rolls out a version that is named after the step.
-fn roll_out(trial: &mut Trial, step: &str, kill: impl Fn(&mut Trial, &str)) {
+fn roll_out(trial: &mut LoadTest, step: &str, kill: impl Fn(&mut LoadTest, &str)) {
     let mesh = &mut trial.mesh;
-    mesh.kill(NODE);
-    mesh.up_until(NODE, step);
+    mesh.kill_daemon(FROZEN_NODE);
+    mesh.start_with_failpoint(FROZEN_NODE, step);
     mesh.settle();
-    mesh.order(&format!("deploy {} -g web --version {step} --no-wait", mesh.release(step, "")), 0);
-    wait(step, || mesh.is_frozen(NODE).then_some(()));
+    mesh.run_line(
+        &format!("deploy {} -g web --version {step} --no-wait", mesh.release(step, "")),
+        0,
+    );
+    wait(step, || mesh.is_frozen(FROZEN_NODE).then_some(()));
     kill(trial, step);
     let mesh = &trial.mesh;
-    mesh.thaw(NODE);
+    mesh.thaw(FROZEN_NODE);
     let view = wait("the rollout ends", || {
         mesh.json(0, "rollout status -g web")
             .filter(|view| view["over"] == true && view["version"] == step)
@@ -71,14 +76,14 @@ fn roll_out(trial: &mut Trial, step: &str, kill: impl Fn(&mut Trial, &str)) {
     });
 }
 
-fn kill_daemon(trial: &mut Trial, at: usize) {
-    trial.mesh.kill(at);
-    trial.mesh.up(at);
+fn kill_daemon(trial: &mut LoadTest, index: usize) {
+    trial.mesh.kill_daemon(index);
+    trial.mesh.start_daemon(index);
 }
 
 /// Kills the instance of the node whose version `is_chosen` accepts. At the steps in `absent_at`, there is none.
 fn kill_instance(
-    trial: &Trial,
+    trial: &LoadTest,
     step: &str,
     absent_at: &[&str],
     is_chosen: impl Fn(String) -> bool,
@@ -88,47 +93,47 @@ fn kill_instance(
     }
     // An instance that has just started does not listen yet.
     let victim = wait("the instance answers", || {
-        let mut ports = trial.mesh.nodes[NODE].ports();
+        let mut ports = trial.mesh.nodes[FROZEN_NODE].ports();
         pid(ports.find(|port| probe(*port).is_some_and(&is_chosen))?)
     });
     kill_all(&[victim]);
 }
 
 #[test]
-fn the_daemon_is_killed() {
-    kill_at("Shifted", |trial, _| kill_daemon(trial, NODE));
+fn rollout_ends_if_daemon_is_killed() {
+    kill_at("Shifted", |trial, _| kill_daemon(trial, FROZEN_NODE));
 }
 
 #[test]
-fn the_leader_is_killed() {
+fn rollout_ends_if_leader_is_killed() {
     kill_at("Shifted", |trial, _| {
         let leader = wait("a leader", || {
             trial.mesh.json(0, "status")?["leader"].as_str().map(str::to_owned)
         });
         match trial.mesh.nodes.iter().position(|node| node.name == leader) {
-            Some(at) => kill_daemon(trial, at),
+            Some(index) => kill_daemon(trial, index),
             None => {
                 trial.balancer.kill_witness();
-                trial.balancer.up();
+                trial.balancer.start_witness();
             }
         }
     });
 }
 
 #[test]
-fn haproxy_is_killed() {
+fn rollout_ends_if_haproxy_is_killed() {
     kill_at("Prepared", |trial, _| trial.balancer.haproxy.restart(&haproxy::find().unwrap()));
 }
 
 #[test]
-fn green_is_killed() {
+fn rollout_ends_if_green_is_killed() {
     kill_at("Shifted", |trial, green| {
         kill_instance(trial, green, &STEPS[..3], |version| version == green)
     });
 }
 
 #[test]
-fn blue_is_killed() {
+fn rollout_ends_if_blue_is_killed() {
     kill_at("Prepared", |trial, green| {
         kill_instance(trial, green, &["Stopped"], |version| version != green)
     });

@@ -1,7 +1,7 @@
 //! Commands that a reader takes from baton's output.
 
 /// Conditions of advice that are false once the drill's faults are over, and advice that gives up instead of mending.
-const UNFIT: [&str; 8] = [
+const IGNORED_PHRASES: [&str; 8] = [
     "lost for good",
     "powered off",
     "another balancer",
@@ -13,13 +13,14 @@ const UNFIT: [&str; 8] = [
 ];
 
 /// Returns the commands in a text, in their order. It leaves out those with a word in capitals, which a person would have to replace.
-pub fn commands(text: &str) -> Vec<String> {
+pub fn suggested_commands(text: &str) -> Vec<String> {
     // A command follows a colon, or has a line of its own.
     let text = text.replace("\n    ", "\n: ");
     let sentences =
         text.lines().flat_map(|line| line.split(". ")).flat_map(|sentence| sentence.split("; "));
-    let fitting = sentences.filter(|sentence| !UNFIT.iter().any(|words| sentence.contains(words)));
-    let parts = fitting.flat_map(|sentence| sentence.split(": ").skip(1));
+    let applicable = sentences
+        .filter(|sentence| !IGNORED_PHRASES.iter().any(|phrase| sentence.contains(phrase)));
+    let parts = applicable.flat_map(|sentence| sentence.split(": ").skip(1));
     let commands = parts.filter(|part| part.starts_with("baton ") || part.starts_with("ssh "));
     let commands = commands
         .map(|part| part.split([',', '(', ')']).next().unwrap().trim_end_matches(['.', ' ']));
@@ -32,8 +33,8 @@ pub fn commands(text: &str) -> Vec<String> {
 }
 
 /// Returns whether a command only shows further advice.
-pub fn only_shows(command: &str) -> bool {
-    ["doctor", "rollout show"].iter().any(|words| command.contains(words))
+pub fn is_diagnostic(command: &str) -> bool {
+    ["doctor", "rollout show"].iter().any(|phrase| command.contains(phrase))
 }
 
 #[test]
@@ -41,7 +42,7 @@ fn commands_end_with_their_sentence_and_need_a_true_condition() {
     let text = "web: the rollout is paused: a task failed. baton waits. To try again: baton task again -g web. For details: baton rollout show\n    \
                 if web1 is lost for good: baton recover\n    for a new machine: baton server replace web1 USER@HOST\n    ssh -t dev@lb1 sudo systemctl start nginx";
     assert_eq!(
-        commands(text),
+        suggested_commands(text),
         [
             "baton task again -g web",
             "baton rollout show",

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod advice;
+mod environment;
 mod judge;
 mod operator;
 mod plan;
 mod project;
 mod run;
-mod site;
 mod terminal;
 mod users;
 
@@ -20,12 +20,12 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
-use plan::{Plan, to_line};
-use run::Counts;
-use terminal::Terminal;
+use plan::{DrillPlan, to_line};
+use run::DrillCounts;
+use terminal::DrillTerminal;
 
 /// Time that must be left for a further seed to begin.
-const SEED_NEEDS: Duration = Duration::from_secs(150);
+const SEED_TIME_MIN: Duration = Duration::from_secs(150);
 
 /// Runs an operator's commands and faults on booted servers, and judges by what the users get.
 #[derive(Debug, Parser)]
@@ -58,34 +58,35 @@ fn main() -> Result<ExitCode, String> {
         .seed
         .into_iter()
         .flat_map(|first| (u64::from(first)..).take(arguments.seeds as usize));
-    let seeded =
-        seeds.map(|seed| (format!("seed-{seed}"), Plan::of_seed(seed, arguments.steps.into())));
-    let written = arguments.files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
-    if BTreeSet::from_iter(written.iter().map(|(name, _)| name)).len() < written.len() {
+    let seeded = seeds
+        .map(|seed| (format!("seed-{seed}"), DrillPlan::from_seed(seed, arguments.steps.into())));
+    let from_files =
+        arguments.files.iter().map(|file| read_plan(file)).collect::<Result<Vec<_>, _>>()?;
+    if BTreeSet::from_iter(from_files.iter().map(|(name, _)| name)).len() < from_files.len() {
         return Err("two files have the same name, and would share a directory".to_owned());
     }
-    let (plans, results) = (Mutex::new(seeded.chain(written)), Mutex::new(Vec::new()));
+    let (plans, results) = (Mutex::new(seeded.chain(from_files)), Mutex::new(Vec::new()));
     let (began, time) = (Instant::now(), Duration::from_secs(60 * arguments.minutes));
     let next = || plans.lock().unwrap().next();
-    let in_turn = || {
+    let worker = || {
         while let Some((name, plan)) = next() {
-            let result = drill(
+            let result = run_and_report(
                 &name,
                 &plan,
                 &arguments.into.join(&name),
                 arguments.seed.map(|_| began + time),
             );
             results.lock().unwrap().push(result);
-            if arguments.seed.is_some() && began.elapsed() + SEED_NEEDS > time {
+            if arguments.seed.is_some() && began.elapsed() + SEED_TIME_MIN > time {
                 break;
             }
         }
     };
-    std::thread::scope(|scope| (0..arguments.labs).for_each(|_| _ = scope.spawn(in_turn)));
+    std::thread::scope(|scope| (0..arguments.labs).for_each(|_| _ = scope.spawn(worker)));
 
     let results = results.into_inner().unwrap();
     let sum =
-        |of: fn(&Counts) -> usize| results.iter().map(|(counts, _)| of(counts)).sum::<usize>();
+        |of: fn(&DrillCounts) -> usize| results.iter().map(|(counts, _)| of(counts)).sum::<usize>();
     let failed = results.iter().filter(|(_, has_passed)| !has_passed).count();
     let (commands, faults, requests) =
         (sum(|counts| counts.commands), sum(|counts| counts.faults), sum(|counts| counts.requests));
@@ -97,22 +98,28 @@ fn main() -> Result<ExitCode, String> {
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn read(file: &Path) -> Result<(String, Plan), String> {
+fn read_plan(file: &Path) -> Result<(String, DrillPlan), String> {
     let plan = std::fs::read_to_string(file)
         .map_err(|error| error.to_string())
-        .and_then(|text| Plan::parse(&text));
+        .and_then(|text| DrillPlan::parse(&text));
     let name = format!("file-{}", file.file_stem().unwrap_or_default().display());
-    Ok((name, plan.map_err(|why| format!("{}: {why}", file.display()))?))
+    Ok((name, plan.map_err(|reason| format!("{}: {reason}", file.display()))?))
 }
 
 /// Runs one plan, prints its result, and returns whether it has passed.
-fn drill(name: &str, plan: &Plan, directory: &Path, deadline: Option<Instant>) -> (Counts, bool) {
+fn run_and_report(
+    name: &str,
+    plan: &DrillPlan,
+    directory: &Path,
+    deadline: Option<Instant>,
+) -> (DrillCounts, bool) {
     std::fs::create_dir_all(directory).unwrap();
     let steps = directory.join(format!("{name}.jsonl"));
     std::fs::write(&steps, plan.to_text()).unwrap();
-    let (terminal, mut counts) = (Terminal::open(&directory.join("transcript")), Counts::default());
-    let result = run::drill(plan, &terminal, directory, deadline, &mut counts);
-    let Counts { commands, faults, left, requests, failed } = counts;
+    let (terminal, mut counts) =
+        (DrillTerminal::open(&directory.join("transcript")), DrillCounts::default());
+    let result = run::run_drill(plan, &terminal, directory, deadline, &mut counts);
+    let DrillCounts { commands, faults, skipped_steps: left, requests, failed } = counts;
     let summary = format!(
         "{name} {}: {commands} commands, {faults} faults, {failed} of {requests} requests failed",
         to_line(&plan.setup)
@@ -120,8 +127,8 @@ fn drill(name: &str, plan: &Plan, directory: &Path, deadline: Option<Instant>) -
     match &result {
         Ok(()) if left > 0 => println!("{summary}: passed, without time for its last {left} steps"),
         Ok(()) => println!("{summary}: passed"),
-        Err(why) => println!(
-            "{summary}\n{}\n{name} {why}\nIts transcript and journals are in {}. To run it again: drill {}\n",
+        Err(reason) => println!(
+            "{summary}\n{}\n{name} {reason}\nIts transcript and journals are in {}. To run it again: drill {}\n",
             terminal.commands(),
             directory.display(),
             steps.display()

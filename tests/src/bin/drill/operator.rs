@@ -7,17 +7,17 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::advice;
-use crate::plan::{Action, Flaw, Kind, Manner, Strategy};
-use crate::project::{FATAL, SECRET};
-use crate::site::{PACKAGE, Site};
-use crate::terminal::Said;
+use crate::environment::{DrillEnvironment, PACKAGE};
+use crate::plan::{CommandMode, DrillServiceKind, DrillStrategy, OperatorAction, ReleaseDefect};
+use crate::project::{FATAL_COLOR, SECRET_SUFFIX};
+use crate::terminal::TerminalOutput;
 
 /// Time after which the operator presses Ctrl-C, with a fault and without one.
-const PATIENCE_IN_A_FAULT: Duration = Duration::from_secs(45);
-const PATIENCE: Duration = Duration::from_secs(240);
+const FAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(45);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Exit codes with which baton has changed nothing.
-const REFUSALS: [i32; 3] = [2, 5, 8];
+const REJECTION_CODES: [i32; 3] = [2, 5, 8];
 
 /// Part of the shop that a command may change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ pub enum Facet {
 
 /// Statement of a command about the pages that users get.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum PageClaim {
     /// Each page has this fact with this value.
     All(&'static str, String),
     /// No page has it.
@@ -41,30 +41,30 @@ pub enum Claim {
 
 /// Result of an action.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct ActionOutcome {
     /// Facet that may have changed, with what baton has said of it.
-    pub change: Option<(Facet, Option<Claim>)>,
+    pub change: Option<(Facet, Option<PageClaim>)>,
     /// Command that has gone wrong, unless a fault or another command was in its way.
-    pub surprise: Option<Said>,
+    pub unexpected: Option<TerminalOutput>,
 }
 
 pub struct Operator<'a> {
-    site: &'a Site<'a>,
+    site: &'a DrillEnvironment<'a>,
     /// Called before the operator deploys something bad, or consents to downtime.
     accept_failures: &'a (dyn Fn() + Sync),
     /// Called before a machine is deleted.
-    forget: &'a (dyn Fn(&str) + Sync),
+    before_delete: &'a (dyn Fn(&str) + Sync),
     /// Servers of the mesh at the last answer of baton.
     members: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Operator<'a> {
     pub fn new(
-        site: &'a Site<'a>,
+        site: &'a DrillEnvironment<'a>,
         accept_failures: &'a (dyn Fn() + Sync),
         forget: &'a (dyn Fn(&str) + Sync),
     ) -> Self {
-        Self { site, accept_failures, forget, members: Mutex::default() }
+        Self { site, accept_failures, before_delete: forget, members: Mutex::default() }
     }
 
     /// Returns the servers of the mesh.
@@ -77,79 +77,83 @@ impl<'a> Operator<'a> {
         members.iter().cloned().collect()
     }
 
-    pub fn act(&self, action: Action, manner: Manner) -> Outcome {
-        let simply = |line: &str| Outcome {
+    pub fn act(&self, action: OperatorAction, mode: CommandMode) -> ActionOutcome {
+        let run_plain = |line: &str| ActionOutcome {
             change: None,
-            surprise: surprise(&self.type_in(line, manner), &[]),
+            unexpected: unexpected_exit(&self.run_with_consent(line, mode), &[]),
         };
         match action {
-            Action::Deploy => self.deploy(None, manner),
-            Action::DeployBad(flaw) => self.deploy(Some(flaw), manner),
-            Action::Rollback => {
-                let said = self.type_in("baton rollback -g web", manner);
+            OperatorAction::Deploy => self.deploy(None, mode),
+            OperatorAction::DeployBad(flaw) => self.deploy(Some(flaw), mode),
+            OperatorAction::Rollback => {
+                let result = self.run_with_consent("baton rollback -g web", mode);
                 outcome(
-                    &said,
+                    &result,
                     Facet::Release,
-                    word_after(&said, "goes back to ")
-                        .map(|release| Claim::All("release", release)),
+                    word_after(&result, "goes back to ")
+                        .map(|release| PageClaim::All("release", release)),
                 )
             }
-            Action::Restart => simply("baton restart -g web"),
-            Action::SetVariable => self.set_variable(self.site.next_number(), manner),
-            Action::SetFatalVariable => self.set_variable(FATAL, manner),
-            Action::UndoVariable => {
-                outcome(&self.type_in("baton env undo -g web", manner), Facet::Color, None)
+            OperatorAction::Restart => run_plain("baton restart -g web"),
+            OperatorAction::SetVariable => self.set_variable(self.site.next_number(), mode),
+            OperatorAction::SetFatalVariable => self.set_variable(FATAL_COLOR, mode),
+            OperatorAction::UndoVariable => {
+                outcome(&self.run_with_consent("baton env undo -g web", mode), Facet::Color, None)
             }
-            Action::MovePort => {
+            OperatorAction::MovePort => {
                 let (old, new) =
                     if self.settings()["port"] == 8000 { (8000, 9000) } else { (9000, 8000) };
-                let said = self.type_in(&format!("baton group set web --port {new} --yes"), manner);
-                outcome(&said, Facet::Port, Some(Claim::None("port", old.to_string())))
+                let result =
+                    self.run_with_consent(&format!("baton group set web --port {new} --yes"), mode);
+                outcome(&result, Facet::Port, Some(PageClaim::None("port", old.to_string())))
             }
-            Action::ToggleSecondPort => {
+            OperatorAction::ToggleSecondPort => {
                 let port = if self.settings()["second_port"].is_null() { "8001" } else { "none" };
-                simply(&format!("baton group set web --second-port {port} --yes"))
+                run_plain(&format!("baton group set web --second-port {port} --yes"))
             }
-            Action::SetStrategy(Strategy::Rolling) => {
-                simply("baton group set web --strategy rolling --stages 100")
+            OperatorAction::SetStrategy(DrillStrategy::Rolling) => {
+                run_plain("baton group set web --strategy rolling --stages 100")
             }
-            Action::SetStrategy(Strategy::Canary) => simply(
+            OperatorAction::SetStrategy(DrillStrategy::Canary) => run_plain(
                 "baton group set web --strategy canary --stages 25,100 --soak 3s --gates none",
             ),
-            Action::SetStrategy(Strategy::BlueGreen) => simply(
+            OperatorAction::SetStrategy(DrillStrategy::BlueGreen) => run_plain(
                 "baton group set web --second-port 8001 --strategy blue-green --stages 100 --keep 5s --gates none --yes",
             ),
-            Action::SetUploadLimit => simply(&format!(
+            OperatorAction::SetUploadLimit => run_plain(&format!(
                 "baton group set web --max-upload {}MB --yes",
                 self.site.next_number()
             )),
-            Action::ShowMaintenancePage => {
+            OperatorAction::ShowMaintenancePage => {
                 (self.accept_failures)();
-                self.type_in("baton group maintenance web --reason drill", manner);
+                self.run_with_consent("baton group maintenance web --reason drill", mode);
                 self.undo("baton group maintenance web --end")
             }
-            Action::AddServer => self.add_server(manner),
-            Action::Shrink(choice)
-            | Action::Leave(choice)
-            | Action::Reboot(choice)
-            | Action::DrainAndReturn(choice) => {
+            OperatorAction::AddServer => self.add_server(mode),
+            OperatorAction::Shrink(choice)
+            | OperatorAction::Leave(choice)
+            | OperatorAction::Reboot(choice)
+            | OperatorAction::DrainAndReturn(choice) => {
                 let servers = self.servers();
                 let working =
                     Vec::from_iter(servers.iter().filter(|name| !self.site.is_broken(name)));
                 if working.is_empty() {
-                    return Outcome::default();
+                    return ActionOutcome::default();
                 }
-                self.work_on(working[choice % working.len()], &servers, action, manner)
+                self.act_on_server(working[choice % working.len()], &servers, action, mode)
             }
-            Action::Upgrade => {
+            OperatorAction::Upgrade => {
                 let line = format!("baton upgrade {PACKAGE}");
-                let mut said = self.type_in(&line, manner);
-                if said.code == Some(ABANDONED) {
-                    said = self.type_in(&line, Manner::Whole);
+                let mut result = self.run_with_consent(&line, mode);
+                if result.code == Some(ABANDONED) {
+                    result = self.run_with_consent(&line, CommandMode::Whole);
                 }
-                Outcome { change: None, surprise: refusal(&said).or(surprise(&said, &[])) }
+                ActionOutcome {
+                    change: None,
+                    unexpected: rejection(&result).or(unexpected_exit(&result, &[])),
+                }
             }
-            Action::RaiseLevel => simply("baton level raise"),
+            OperatorAction::RaiseLevel => run_plain("baton level raise"),
         }
     }
 
@@ -162,106 +166,123 @@ impl<'a> Operator<'a> {
         serde_json::from_value(self.settings()["servers"].clone()).unwrap_or_default()
     }
 
-    fn deploy(&self, flaw: Option<Flaw>, manner: Manner) -> Outcome {
+    fn deploy(&self, flaw: Option<ReleaseDefect>, mode: CommandMode) -> ActionOutcome {
         let (release, line) = self.site.write_release(flaw);
         if flaw.is_some() {
             (self.accept_failures)();
         }
-        let mut said = self.type_in(&line, manner);
-        if let Some(fix) = advice::commands(&said.text)
+        let mut result = self.run_with_consent(&line, mode);
+        if let Some(fix) = advice::suggested_commands(&result.text)
             .first()
-            .filter(|_| said.code == Some(2) && !self.site.has_fault())
+            .filter(|_| result.code == Some(2) && !self.site.has_fault())
         {
-            self.type_in(fix, Manner::Whole);
-            said = self.type_in(&line, Manner::Whole);
+            self.run_with_consent(fix, CommandMode::Whole);
+            result = self.run_with_consent(&line, CommandMode::Whole);
         }
-        let mut outcome = outcome(&said, Facet::Release, Some(Claim::All("release", release)));
+        let mut outcome =
+            outcome(&result, Facet::Release, Some(PageClaim::All("release", release)));
         if let Some(previous) =
-            word_after(&said, "rolled back to ").filter(|_| said.code == Some(3))
+            word_after(&result, "rolled back to ").filter(|_| result.code == Some(3))
         {
-            outcome.change = Some((Facet::Release, Some(Claim::All("release", previous))));
+            outcome.change = Some((Facet::Release, Some(PageClaim::All("release", previous))));
         }
-        outcome.surprise = match flaw {
-            Some(_) => surprise(&said, &[3, 4]),
-            None => refusal(&said).or(outcome.surprise),
+        outcome.unexpected = match flaw {
+            Some(_) => unexpected_exit(&result, &[3, 4]),
+            None => rejection(&result).or(outcome.unexpected),
         };
         outcome
     }
 
-    fn set_variable(&self, number: u32, manner: Manner) -> Outcome {
-        if number == FATAL {
+    fn set_variable(&self, number: u32, mode: CommandMode) -> ActionOutcome {
+        if number == FATAL_COLOR {
             (self.accept_failures)();
         }
-        let said = self
-            .type_in(&format!("printf %s {number}{SECRET} | baton env set COLOR -g web"), manner);
+        let result = self.run_with_consent(
+            &format!("printf %s {number}{SECRET_SUFFIX} | baton env set COLOR -g web"),
+            mode,
+        );
         // In a paused rollout, the command says that it restarts nothing.
-        let is_shown = self.site.setup.kind != Kind::Static && said.text.contains("done:");
-        match said.code {
-            Some(3) if number == FATAL => Outcome {
-                change: Some((Facet::Color, Some(Claim::None("color", FATAL.to_string())))),
-                surprise: None,
+        let is_shown =
+            self.site.setup.kind != DrillServiceKind::Static && result.text.contains("done:");
+        match result.code {
+            Some(3) if number == FATAL_COLOR => ActionOutcome {
+                change: Some((
+                    Facet::Color,
+                    Some(PageClaim::None("color", FATAL_COLOR.to_string())),
+                )),
+                unexpected: None,
             },
             _ => outcome(
-                &said,
+                &result,
                 Facet::Color,
-                is_shown.then(|| Claim::All("color", number.to_string())),
+                is_shown.then(|| PageClaim::All("color", number.to_string())),
             ),
         }
     }
 
-    fn add_server(&self, manner: Manner) -> Outcome {
+    fn add_server(&self, mode: CommandMode) -> ActionOutcome {
         let (members, servers) = (self.members(), self.servers());
         let is_free = |name: &&String| {
             name.starts_with("web") && !servers.contains(name) && !self.site.is_broken(name)
         };
         let Some(name) = self.site.machines().map(|server| &server.name).find(is_free) else {
-            return Outcome::default();
+            return ActionOutcome::default();
         };
         let line = match members.contains(name) {
             true => format!("baton group set web --servers {},{name} --yes", servers.join(",")),
             false => format!("baton server add dev@{name} --yes"),
         };
-        let is_shown = matches!(self.site.setup.kind, Kind::Process | Kind::Php);
+        let is_shown =
+            matches!(self.site.setup.kind, DrillServiceKind::Process | DrillServiceKind::Php);
         outcome(
-            &self.type_in(&line, manner),
+            &self.run_with_consent(&line, mode),
             Facet::Server(name.clone()),
-            is_shown.then(|| Claim::Some("server", name.clone())),
+            is_shown.then(|| PageClaim::Some("server", name.clone())),
         )
     }
 
-    fn work_on(&self, name: &str, servers: &[String], action: Action, manner: Manner) -> Outcome {
-        let gone = |said: &Said| {
+    fn act_on_server(
+        &self,
+        name: &str,
+        servers: &[String],
+        action: OperatorAction,
+        mode: CommandMode,
+    ) -> ActionOutcome {
+        let gone = |result: &TerminalOutput| {
             outcome(
-                said,
+                result,
                 Facet::Server(name.to_owned()),
-                Some(Claim::None("server", name.to_owned())),
+                Some(PageClaim::None("server", name.to_owned())),
             )
         };
         // baton says that the balancer's users are cut off, and does not refuse.
         let is_needed = self.site.is_balancer(name) || servers.len() == 1;
         match action {
-            Action::Leave(_) if !self.site.is_balancer(name) => {
-                let said = self.type_in(&format!("baton --ssh dev@{name} leave"), manner);
-                if said.code == Some(0) && !self.site.is_broken(name) {
-                    (self.forget)(name);
-                    self.site.renew(name);
+            OperatorAction::Leave(_) if !self.site.is_balancer(name) => {
+                let result = self.run_with_consent(&format!("baton --ssh dev@{name} leave"), mode);
+                if result.code == Some(0) && !self.site.is_broken(name) {
+                    (self.before_delete)(name);
+                    self.site.recreate_machine(name);
                 }
-                gone(&said)
+                gone(&result)
             }
-            Action::Reboot(_) => {
+            OperatorAction::Reboot(_) => {
                 if is_needed {
                     (self.accept_failures)();
                 }
-                Outcome {
+                ActionOutcome {
                     change: None,
-                    surprise: surprise(
-                        &self.type_in(&format!("baton --ssh dev@{name} guard --reboot"), manner),
+                    unexpected: unexpected_exit(
+                        &self.run_with_consent(
+                            &format!("baton --ssh dev@{name} guard --reboot"),
+                            mode,
+                        ),
                         &[],
                     ),
                 }
             }
-            Action::DrainAndReturn(_) => {
-                self.type_in(&format!("baton drain {name}"), manner);
+            OperatorAction::DrainAndReturn(_) => {
+                self.run_with_consent(&format!("baton drain {name}"), mode);
                 self.undo(&format!("baton return {name}"))
             }
             _ => {
@@ -269,89 +290,102 @@ impl<'a> Operator<'a> {
                     servers.iter().map(String::as_str).filter(|other| *other != name),
                 );
                 if others.is_empty() {
-                    return Outcome::default();
+                    return ActionOutcome::default();
                 }
                 let others = others.join(",");
-                gone(&self.type_in(
+                gone(&self.run_with_consent(
                     &format!("baton group set web --servers {others} --yes --allow-removal"),
-                    manner,
+                    mode,
                 ))
             }
         }
     }
 
     /// Types the second command of a pair.
-    fn undo(&self, line: &str) -> Outcome {
-        Outcome { change: None, surprise: surprise(&self.type_in(line, Manner::Whole), &[]) }
+    fn undo(&self, line: &str) -> ActionOutcome {
+        ActionOutcome {
+            change: None,
+            unexpected: unexpected_exit(&self.run_with_consent(line, CommandMode::Whole), &[]),
+        }
     }
 
     /// Replaces a lost server by the new machine with its name, as the guide says. Returns what has gone wrong.
     pub fn replace(&self, name: &str, recovery_key: &str) -> Option<String> {
         let line = format!("baton server replace dev@{name} --yes");
-        let mut said = self.type_in(&line, Manner::Whole);
-        if said.code != Some(0) && said.text.contains("recover") {
-            self.type_in(&format!("echo {recovery_key} | baton recover"), Manner::Whole);
-        }
-        if said.code != Some(0) {
-            said = self.type_in(&line, Manner::Whole);
-        }
-        if let Some(permit) = word_after(&said, "baton rollout override ") {
-            // The command asks for this statement if the lost server has held a permit.
-            self.type_in(
-                &format!("baton rollout override {permit} --fenced --reason lost"),
-                Manner::Whole,
+        let mut result = self.run_with_consent(&line, CommandMode::Whole);
+        if result.code != Some(0) && result.text.contains("recover") {
+            self.run_with_consent(
+                &format!("echo {recovery_key} | baton recover"),
+                CommandMode::Whole,
             );
         }
-        (said.code != Some(0)).then(|| format!("`{line}` fails twice:\n{}", said.text))
+        if result.code != Some(0) {
+            result = self.run_with_consent(&line, CommandMode::Whole);
+        }
+        if let Some(permit) = word_after(&result, "baton rollout override ") {
+            // The command asks for this statement if the lost server has held a permit.
+            self.run_with_consent(
+                &format!("baton rollout override {permit} --fenced --reason lost"),
+                CommandMode::Whole,
+            );
+        }
+        (result.code != Some(0)).then(|| format!("`{line}` fails twice:\n{}", result.text))
     }
 
     /// Types a command. If baton asks for a consent by an option, the operator repeats the command with that option.
-    fn type_in(&self, line: &str, manner: Manner) -> Said {
-        let said = self.type_as(line, manner);
-        if !matches!(said.code, Some(2 | 4) | None) {
-            return said;
+    fn run_with_consent(&self, line: &str, mode: CommandMode) -> TerminalOutput {
+        let result = self.run_in_mode(line, mode);
+        if !matches!(result.code, Some(2 | 4) | None) {
+            return result;
         }
-        if let Some(hash) = word_after(&said, "--accept-lines ") {
-            return self.type_as(&format!("{line} --accept-lines {hash}"), manner);
+        if let Some(hash) = word_after(&result, "--accept-lines ") {
+            return self.run_in_mode(&format!("{line} --accept-lines {hash}"), mode);
         }
-        if said.text.contains("--allow-downtime")
-            && ["baton deploy", "baton rollback"].iter().any(|words| line.contains(words))
+        if result.text.contains("--allow-downtime")
+            && ["baton deploy", "baton rollback"].iter().any(|phrase| line.contains(phrase))
         {
             (self.accept_failures)();
-            return self.type_as(&format!("{line} --allow-downtime"), Manner::Whole);
+            return self.run_in_mode(&format!("{line} --allow-downtime"), CommandMode::Whole);
         }
-        said
+        result
     }
 
-    fn type_as(&self, line: &str, manner: Manner) -> Said {
+    fn run_in_mode(&self, line: &str, mode: CommandMode) -> TerminalOutput {
         let once = |early: Option<(u64, Signal)>| {
             let stop = |age: Duration| match early {
                 Some((at, signal)) if age.as_millis() > at.into() => Some(signal),
-                _ => (age > if self.site.has_fault() { PATIENCE_IN_A_FAULT } else { PATIENCE })
-                    .then_some(Signal::INT),
+                _ => (age
+                    > if self.site.has_fault() { FAULT_COMMAND_TIMEOUT } else { COMMAND_TIMEOUT })
+                .then_some(Signal::INT),
             };
-            self.site.terminal.type_in(self.site.laptop(), line, stop)
+            self.site.terminal.run_and_record(self.site.laptop(), line, stop)
         };
-        let first = once(match manner {
-            Manner::Interrupted(at) | Manner::Abandoned(at) => Some((at, Signal::INT)),
-            Manner::Disconnected(at) => Some((at, Signal::KILL)),
+        let first = once(match mode {
+            CommandMode::Interrupted(at) | CommandMode::Abandoned(at) => Some((at, Signal::INT)),
+            CommandMode::Disconnected(at) => Some((at, Signal::KILL)),
             _ => None,
         });
-        match (manner, first.code) {
-            (Manner::Abandoned(_), None) => Said { code: Some(ABANDONED), ..first },
-            (Manner::Interrupted(_) | Manner::Disconnected(_), None) => match once(None) {
-                // The first command may have done the work.
-                second @ Said { code: Some(2), .. } => Said { code: Some(ABANDONED), ..second },
-                second if line.ends_with("--reboot") && second.text.contains("connection") => {
-                    Said { code: Some(ABANDONED), ..second }
+        match (mode, first.code) {
+            (CommandMode::Abandoned(_), None) => TerminalOutput { code: Some(ABANDONED), ..first },
+            (CommandMode::Interrupted(_) | CommandMode::Disconnected(_), None) => {
+                match once(None) {
+                    // The first command may have done the work.
+                    second @ TerminalOutput { code: Some(2), .. } => {
+                        TerminalOutput { code: Some(ABANDONED), ..second }
+                    }
+                    second if line.ends_with("--reboot") && second.text.contains("connection") => {
+                        TerminalOutput { code: Some(ABANDONED), ..second }
+                    }
+                    second => second,
                 }
-                second => second,
-            },
+            }
             // A server that has left or reboots takes no second command.
-            (Manner::Repeated, Some(0)) if !line.starts_with("baton --ssh") => match once(None) {
-                Said { code: Some(2), .. } => first,
-                second => second,
-            },
+            (CommandMode::Repeated, Some(0)) if !line.starts_with("baton --ssh") => {
+                match once(None) {
+                    TerminalOutput { code: Some(2), .. } => first,
+                    second => second,
+                }
+            }
             _ => first,
         }
     }
@@ -361,28 +395,29 @@ impl<'a> Operator<'a> {
 const ABANDONED: i32 = 130;
 
 /// Returns the outcome of a command that changes a facet, and that makes this claim if it succeeds.
-fn outcome(said: &Said, facet: Facet, claim: Option<Claim>) -> Outcome {
-    let is_refused = said.code.is_some_and(|code| REFUSALS.contains(&code));
-    Outcome {
-        change: (!is_refused).then(|| (facet, claim.filter(|_| said.code == Some(0)))),
-        surprise: surprise(said, &[]),
+fn outcome(result: &TerminalOutput, facet: Facet, claim: Option<PageClaim>) -> ActionOutcome {
+    let is_refused = result.code.is_some_and(|code| REJECTION_CODES.contains(&code));
+    ActionOutcome {
+        change: (!is_refused).then(|| (facet, claim.filter(|_| result.code == Some(0)))),
+        unexpected: unexpected_exit(result, &[]),
     }
 }
 
-fn surprise(said: &Said, expected: &[i32]) -> Option<Said> {
-    (!said.code.is_some_and(|code| [0, 2, ABANDONED].contains(&code) || expected.contains(&code)))
-        .then(|| said.clone())
+fn unexpected_exit(result: &TerminalOutput, expected: &[i32]) -> Option<TerminalOutput> {
+    (!result.code.is_some_and(|code| [0, 2, ABANDONED].contains(&code) || expected.contains(&code)))
+        .then(|| result.clone())
 }
 
 /// Returns the refusal of a command that must work.
-fn refusal(said: &Said) -> Option<Said> {
-    (said.code == Some(2)).then(|| said.clone())
+fn rejection(result: &TerminalOutput) -> Option<TerminalOutput> {
+    (result.code == Some(2)).then(|| result.clone())
 }
 
-fn word_after(said: &Said, words: &str) -> Option<String> {
+fn word_after(result: &TerminalOutput, phrase: &str) -> Option<String> {
     Some(
-        said.text
-            .rsplit_once(words)?
+        result
+            .text
+            .rsplit_once(phrase)?
             .1
             .split_whitespace()
             .next()?

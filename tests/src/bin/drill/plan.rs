@@ -11,7 +11,7 @@ const SERVERS_MAX: usize = 8;
 /// Kind of the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum DrillServiceKind {
     Process,
     Static,
     Php,
@@ -21,7 +21,7 @@ pub enum Kind {
 /// Form of the balancer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Front {
+pub enum DrillFrontend {
     /// baton's nginx without a domain.
     Nginx,
     /// baton's nginx with HTTPS.
@@ -34,11 +34,11 @@ pub enum Front {
 /// State of the servers before the first step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Setup {
-    pub kind: Kind,
+pub struct DrillSetup {
+    pub kind: DrillServiceKind,
     /// Number of the group's servers, from `web1` on.
     pub servers: usize,
-    pub front: Front,
+    pub front: DrillFrontend,
     /// Servers of the group, or the witnesses `lb1` and `lb2`.
     pub balancers: Vec<String>,
     /// Whether the last released baton sets the mesh up.
@@ -47,7 +47,7 @@ pub struct Setup {
     pub default_pace: bool,
 }
 
-impl Setup {
+impl DrillSetup {
     /// Returns the group's servers, a spare one, and the witnesses.
     pub fn machines(&self) -> Vec<String> {
         let webs = (1..=self.servers + 1).map(|number| format!("web{number}"));
@@ -62,7 +62,7 @@ impl Setup {
             ["lb1", "lb2"].contains(&name.as_str())
                 || self.machines()[..self.servers].contains(name)
         };
-        match self.balancers.is_empty() == (self.front == Front::Behind) && self.balancers.iter().all(is_known) {
+        match self.balancers.is_empty() == (self.front == DrillFrontend::Behind) && self.balancers.iter().all(is_known) {
             true => Ok(()),
             false => Err("the balancers are lb1, lb2 or servers of the group, and only the front \"behind\" has none".to_owned()),
         }
@@ -72,7 +72,7 @@ impl Setup {
 /// Defect of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Flaw {
+pub enum ReleaseDefect {
     NeverStarts,
     FrontPage,
     Orders,
@@ -81,7 +81,7 @@ pub enum Flaw {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Strategy {
+pub enum DrillStrategy {
     Rolling,
     Canary,
     BlueGreen,
@@ -90,9 +90,9 @@ pub enum Strategy {
 /// Work of the operator. A number chooses among the servers that there are at that time, so that a shortened list still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Action {
+pub enum OperatorAction {
     Deploy,
-    DeployBad(Flaw),
+    DeployBad(ReleaseDefect),
     Rollback,
     Restart,
     SetVariable,
@@ -100,7 +100,7 @@ pub enum Action {
     UndoVariable,
     MovePort,
     ToggleSecondPort,
-    SetStrategy(Strategy),
+    SetStrategy(DrillStrategy),
     SetUploadLimit,
     ShowMaintenancePage,
     AddServer,
@@ -115,7 +115,7 @@ pub enum Action {
 /// Way in which the operator types a command. Times are milliseconds from its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Manner {
+pub enum CommandMode {
     Whole,
     /// Ctrl-C, and then the same command.
     Interrupted(u64),
@@ -131,7 +131,7 @@ pub enum Manner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fault {
+pub enum DrillFault {
     PowerCut,
     /// A power cut from which the machine does not return.
     Loss,
@@ -143,9 +143,9 @@ pub enum Fault {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Step {
-    Do(Action, Manner),
-    Break(Fault, usize),
+pub enum DrillStep {
+    Do(OperatorAction, CommandMode),
+    Break(DrillFault, usize),
     /// End of all faults, followed by a deployment that must work.
     Mend,
     /// Command of root on a machine, of which the judge does not hear. No seed chooses it.
@@ -153,45 +153,47 @@ pub enum Step {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    pub setup: Setup,
-    pub steps: Vec<Step>,
+pub struct DrillPlan {
+    pub setup: DrillSetup,
+    pub steps: Vec<DrillStep>,
 }
 
-impl Plan {
+impl DrillPlan {
     /// Chooses a setup, and at least so many steps.
-    pub fn of_seed(seed: u64, length: usize) -> Self {
-        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
-        let (setup, mut steps) = (dice.setup(), Vec::new());
+    pub fn from_seed(seed: u64, length: usize) -> Self {
+        let mut generator = PlanGenerator(ChaCha8Rng::seed_from_u64(seed));
+        let (setup, mut steps) = (generator.setup(), Vec::new());
         if setup.released {
             // Nobody can mend the released program, so it only sets the mesh up.
-            let manner = dice.manner();
-            steps.push(Step::Do(Action::Upgrade, manner));
-            if let Manner::Overlapping(_) = manner {
+            let manner = generator.manner();
+            steps.push(DrillStep::Do(OperatorAction::Upgrade, manner));
+            if let CommandMode::Overlapping(_) = manner {
                 steps.extend(
-                    [Action::Deploy, Action::Upgrade].map(|action| Step::Do(action, Manner::Whole)),
+                    [OperatorAction::Deploy, OperatorAction::Upgrade]
+                        .map(|action| DrillStep::Do(action, CommandMode::Whole)),
                 );
             }
         }
         let mut is_level_low = setup.released;
         while steps.len() < length {
-            if is_level_low && dice.below(4) == 0 {
+            if is_level_low && generator.below(4) == 0 {
                 is_level_low = false;
-                steps.push(Step::Do(Action::RaiseLevel, dice.manner()));
+                steps.push(DrillStep::Do(OperatorAction::RaiseLevel, generator.manner()));
             }
-            match dice.below(4) {
-                0 => steps.extend(dice.incident()),
-                _ => steps.push(Step::Do(dice.action(), dice.manner())),
+            match generator.below(4) {
+                0 => steps.extend(generator.incident()),
+                _ => steps.push(DrillStep::Do(generator.action(), generator.manner())),
             }
         }
         // The way back needs something to go back from.
-        for (back, forth) in
-            [(Action::Rollback, Action::Deploy), (Action::UndoVariable, Action::SetVariable)]
-        {
+        for (back, forth) in [
+            (OperatorAction::Rollback, OperatorAction::Deploy),
+            (OperatorAction::UndoVariable, OperatorAction::SetVariable),
+        ] {
             let first = steps.iter().position(
-                |step| matches!(step, Step::Do(action, _) if [back, forth].contains(action)),
+                |step| matches!(step, DrillStep::Do(action, _) if [back, forth].contains(action)),
             );
-            if let Some(Step::Do(action, _)) = first.map(|at| &mut steps[at]) {
+            if let Some(DrillStep::Do(action, _)) = first.map(|at| &mut steps[at]) {
                 *action = forth;
             }
         }
@@ -202,11 +204,11 @@ impl Plan {
         let mut lines = (1..)
             .zip(text.trim_start_matches('\u{feff}').lines())
             .filter(|(_, line)| !line.trim().is_empty());
-        let setup: Setup = parse_line(lines.next().ok_or("the file is empty")?)?;
+        let setup: DrillSetup = parse_line(lines.next().ok_or("the file is empty")?)?;
         setup.check()?;
-        let steps: Vec<Step> = lines.map(parse_line).collect::<Result<_, _>>()?;
+        let steps: Vec<DrillStep> = lines.map(parse_line).collect::<Result<_, _>>()?;
         for step in &steps {
-            if let Step::Shell(name, _) = step
+            if let DrillStep::Shell(name, _) = step
                 && name != LAPTOP
                 && !setup.machines().contains(name)
             {
@@ -233,9 +235,9 @@ pub fn to_line(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap()
 }
 
-struct Dice(ChaCha8Rng);
+struct PlanGenerator(ChaCha8Rng);
 
-impl Dice {
+impl PlanGenerator {
     fn below(&mut self, bound: usize) -> usize {
         self.0.next_u32() as usize % bound
     }
@@ -244,8 +246,8 @@ impl Dice {
         all[self.below(all.len())]
     }
 
-    fn setup(&mut self) -> Setup {
-        use {Front::*, Kind::*};
+    fn setup(&mut self) -> DrillSetup {
+        use {DrillFrontend::*, DrillServiceKind::*};
         let kind = self.one_of(&[Process, Process, Process, Static, Php, Docker]);
         let (servers, released) = (self.one_of(&[1, 2, 2, 2, 3, 4]), self.below(4) == 0);
         let front = match self.one_of(&[Nginx, Domain, Domain, Haproxy, Behind]) {
@@ -259,11 +261,11 @@ impl Dice {
             _ => &["lb1"],
         };
         let balancers = balancers.iter().map(ToString::to_string).collect();
-        Setup { kind, servers, front, balancers, released, default_pace: self.below(4) == 0 }
+        DrillSetup { kind, servers, front, balancers, released, default_pace: self.below(4) == 0 }
     }
 
-    fn action(&mut self) -> Action {
-        use {Action::*, Flaw::*, Strategy::*};
+    fn action(&mut self) -> OperatorAction {
+        use {DrillStrategy::*, OperatorAction::*, ReleaseDefect::*};
         let (bad, server) = (
             DeployBad(self.one_of(&[NeverStarts, FrontPage, Orders, CrashesLater])),
             self.below(12),
@@ -280,12 +282,12 @@ impl Dice {
 
     /// Returns a moment in a command. Most lie in its first seconds, in which even a short one still runs.
     fn moment(&mut self) -> u64 {
-        let within = self.one_of(&[1_500, 4_000, 10_000]);
-        200 + self.below(within) as u64
+        let bound = self.one_of(&[1_500, 4_000, 10_000]);
+        200 + self.below(bound) as u64
     }
 
-    fn manner(&mut self) -> Manner {
-        use Manner::*;
+    fn manner(&mut self) -> CommandMode {
+        use CommandMode::*;
         let at = self.moment();
         self.one_of(&[
             Whole,
@@ -301,33 +303,33 @@ impl Dice {
     }
 
     /// Returns a fault, mostly in the middle of a command, with the work that is done while it lasts.
-    fn incident(&mut self) -> Vec<Step> {
-        use Fault::*;
+    fn incident(&mut self) -> Vec<DrillStep> {
+        use DrillFault::*;
         let mut steps = Vec::new();
         if self.below(3) > 0 {
-            steps.push(Step::Do(self.action(), Manner::Overlapping(self.moment())));
+            steps.push(DrillStep::Do(self.action(), CommandMode::Overlapping(self.moment())));
         }
-        steps.push(Step::Break(
+        steps.push(DrillStep::Break(
             self.one_of(&[PowerCut, PowerCut, Loss, CutNetwork, FullDisk, StoppedBalancer]),
             self.below(12),
         ));
         if self.below(2) == 0 {
-            steps.push(Step::Do(self.action(), Manner::Whole));
+            steps.push(DrillStep::Do(self.action(), CommandMode::Whole));
         }
-        steps.push(Step::Mend);
+        steps.push(DrillStep::Mend);
         steps
     }
 }
 
 #[test]
-fn a_plan_comes_back_from_its_file_and_a_wrong_line_is_named() {
+fn plan_round_trips_and_invalid_lines_are_reported() {
     for seed in 0..50 {
-        let plan = Plan::of_seed(seed, 12);
-        assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+        let plan = DrillPlan::from_seed(seed, 12);
+        assert_eq!(DrillPlan::parse(&plan.to_text()), Ok(plan));
     }
-    let text = Plan::of_seed(1, 0).to_text() + "\n\"wait\"\n";
-    assert!(Plan::parse(&text).unwrap_err().contains("unknown variant `wait`"));
-    let mut plan = Plan::of_seed(1, 0);
+    let text = DrillPlan::from_seed(1, 0).to_text() + "\n\"wait\"\n";
+    assert!(DrillPlan::parse(&text).unwrap_err().contains("unknown variant `wait`"));
+    let mut plan = DrillPlan::from_seed(1, 0);
     plan.setup.servers = 150;
-    assert_eq!(Plan::parse(&plan.to_text()).unwrap_err(), "a setup has 1 to 8 servers");
+    assert_eq!(DrillPlan::parse(&plan.to_text()).unwrap_err(), "a setup has 1 to 8 servers");
 }

@@ -1,16 +1,16 @@
 //! Shop of the drill, for each kind of service. Each answer tells who gives it, in words of the form `release=v3`.
 
-use crate::plan::{Flaw, Front, Kind, Setup};
+use crate::plan::{DrillFrontend, DrillServiceKind, DrillSetup, ReleaseDefect};
 
 /// Path and contents of a file that no user may get.
 pub const CLOSED_PATH: &str = "/private/plan.txt";
 pub const CLOSED_TEXT: &str = "for staff only";
 
 /// End of each value of the variable `COLOR`. Pages show only the number at its beginning.
-pub const SECRET: &str = "-k7QwZx91mPa2";
+pub const SECRET_SUFFIX: &str = "-k7QwZx91mPa2";
 
 /// Number of the value with which the service fails.
-pub const FATAL: u32 = 0;
+pub const FATAL_COLOR: u32 = 0;
 
 const NODE: &str = r#"
 const fs = require("fs"), color = process.env.COLOR ?? "", port = process.argv[2], flaw = "@FLAW";
@@ -81,17 +81,21 @@ pub fn is_bad(release: &str) -> bool {
 }
 
 /// Returns the path and the text of each file of a release.
-pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, String)> {
+pub fn files(
+    setup: &DrillSetup,
+    release: &str,
+    flaw: Option<ReleaseDefect>,
+) -> Vec<(String, String)> {
     // Only baton's own site finds the files of another release in time, and only for a process. An image cannot have `assets`.
-    let finds_files = matches!(setup.front, Front::Nginx | Front::Domain)
-        && matches!(setup.kind, Kind::Process | Kind::Docker);
-    let style = match setup.kind == Kind::Docker && !finds_files {
+    let finds_files = matches!(setup.front, DrillFrontend::Nginx | DrillFrontend::Domain)
+        && matches!(setup.kind, DrillServiceKind::Process | DrillServiceKind::Docker);
+    let style = match setup.kind == DrillServiceKind::Docker && !finds_files {
         true => "assets/shop.css".to_owned(),
         false => format!("assets/{release}.css"),
     };
     let (mut files, mut toml) = match setup.kind {
-        Kind::Process => (vec![("shop.js", NODE)], PROCESS_TOML.to_owned()),
-        Kind::Docker => (
+        DrillServiceKind::Process => (vec![("shop.js", NODE)], PROCESS_TOML.to_owned()),
+        DrillServiceKind::Docker => (
             vec![
                 ("cgi-bin/index.cgi", CGI),
                 ("cgi-bin/order", CGI),
@@ -100,22 +104,22 @@ pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, S
             ],
             DOCKER_TOML.to_owned(),
         ),
-        Kind::Php => (vec![("index.php", PHP)], String::new()),
-        Kind::Static => (vec![("index.html", "@PAGErelease=@RELEASE ")], String::new()),
+        DrillServiceKind::Php => (vec![("index.php", PHP)], String::new()),
+        DrillServiceKind::Static => (vec![("index.html", "@PAGErelease=@RELEASE ")], String::new()),
     };
-    if !finds_files && setup.kind != Kind::Docker {
+    if !finds_files && setup.kind != DrillServiceKind::Docker {
         toml += "assets = ['assets']\n";
     }
-    if setup.front == Front::Behind {
+    if setup.front == DrillFrontend::Behind {
         toml += "drain = { balancer_delay = '5s', return_delay = '5s' }\n";
     }
-    if matches!(setup.kind, Kind::Php | Kind::Static) {
+    if matches!(setup.kind, DrillServiceKind::Php | DrillServiceKind::Static) {
         toml += "files.closed = ['private']\n";
     }
-    if setup.kind != Kind::Static || flaw.is_none() {
+    if setup.kind != DrillServiceKind::Static || flaw.is_none() {
         files.push((&style, "p { color: teal }"));
     }
-    if is_closed_by_release(setup) || is_closed_by_lines(setup) {
+    if is_closed_by_release(setup) || is_closed_by_snippet(setup) {
         files.push((&CLOSED_PATH[1..], CLOSED_TEXT));
     }
 
@@ -126,22 +130,23 @@ pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, S
     let fill = |text: &str| {
         text.replace("@PAGE", &page).replace("@RELEASE", release).replace("@FLAW", &flaw)
     };
-    let place = if setup.kind == Kind::Docker { "site/" } else { "" };
+    let prefix = if setup.kind == DrillServiceKind::Docker { "site/" } else { "" };
     let mut files = Vec::from_iter(
-        files.into_iter().map(|(path, text)| (format!("{place}{path}"), fill(text))),
+        files.into_iter().map(|(path, text)| (format!("{prefix}{path}"), fill(text))),
     );
     files.extend(
-        (setup.kind == Kind::Docker).then(|| ("Dockerfile".to_owned(), DOCKERFILE.to_owned())),
+        (setup.kind == DrillServiceKind::Docker)
+            .then(|| ("Dockerfile".to_owned(), DOCKERFILE.to_owned())),
     );
     files.push(("baton.toml".to_owned(), format!("service = 'shop'\n{toml}")));
     files
 }
 
-fn is_closed_by_release(setup: &Setup) -> bool {
-    matches!(setup.kind, Kind::Php | Kind::Static)
+fn is_closed_by_release(setup: &DrillSetup) -> bool {
+    matches!(setup.kind, DrillServiceKind::Php | DrillServiceKind::Static)
 }
 
 /// Returns whether the operator's own lines for nginx close the path.
-pub fn is_closed_by_lines(setup: &Setup) -> bool {
-    !is_closed_by_release(setup) && setup.front != Front::Haproxy
+pub fn is_closed_by_snippet(setup: &DrillSetup) -> bool {
+    !is_closed_by_release(setup) && setup.front != DrillFrontend::Haproxy
 }

@@ -4,99 +4,113 @@ use std::path::Path;
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use crate::judge::{Judge, Rule, Verdict, Violation};
-use crate::operator::{Operator, Outcome};
-use crate::plan::{Action, Fault, Front, Kind, Manner, Plan, Step, to_line};
-use crate::site::Site;
-use crate::terminal::{Said, Terminal};
+use crate::environment::DrillEnvironment;
+use crate::judge::{Judge, JudgeResult, Rule, Violation};
+use crate::operator::{ActionOutcome, Operator};
+use crate::plan::{
+    CommandMode, DrillFault, DrillFrontend, DrillPlan, DrillServiceKind, DrillStep, OperatorAction,
+    to_line,
+};
+use crate::terminal::{DrillTerminal, TerminalOutput};
 use crate::users::Users;
 
 /// Interval at which the judge asks `baton status` while commands run.
-const LOOK_EVERY: Duration = Duration::from_secs(20);
+const STATUS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Numbers of a drill, or of several.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct DrillCounts {
     pub commands: usize,
     pub faults: usize,
     /// Steps for which there was no time.
-    pub left: usize,
+    pub skipped_steps: usize,
     pub requests: usize,
     pub failed: usize,
 }
 
 /// Runs a plan. After `deadline`, it takes only the steps that end a fault. After a failure, `directory` has the journals.
-pub fn drill(
-    plan: &Plan,
-    terminal: &Terminal,
+pub fn run_drill(
+    plan: &DrillPlan,
+    terminal: &DrillTerminal,
     directory: &Path,
     deadline: Option<Instant>,
-    counts: &mut Counts,
+    counts: &mut DrillCounts,
 ) -> Result<(), String> {
-    let site = Site::boot(&plan.setup, terminal)?;
+    let site = DrillEnvironment::boot(&plan.setup, terminal)?;
     let whole = std::panic::AssertUnwindSafe(|| {
-        let recovery_key = site.open();
-        let judge =
-            Judge::new(&site, Users::start(&site.entrance(), plan.setup.kind != Kind::Static));
-        let (excuse, forget) = (|| judge.excuse(), |name: &str| judge.forget(name));
+        let recovery_key = site.initialize();
+        let judge = Judge::new(
+            &site,
+            Users::start(&site.endpoint(), plan.setup.kind != DrillServiceKind::Static),
+        );
+        let (excuse, forget) =
+            (|| judge.start_grace_period(), |name: &str| judge.record_deleted_orders(name));
         let run = Run {
             site: &site,
             judge: &judge,
             operator: Operator::new(&site, &excuse, &forget),
             recovery_key,
         };
-        let verdict = run.all(&plan.steps, deadline, counts);
+        let verdict = run.run_steps(&plan.steps, deadline, counts);
         (counts.requests, counts.failed) = judge.counts();
         counts.faults = site.faults_caused();
         verdict.map_err(|violation| violation.to_string())
     });
     let result = std::panic::catch_unwind(whole)
         .unwrap_or_else(|_| Err("cannot go on: see the panic above".to_owned()));
-    if let Err(why) = &result {
-        terminal.note(why);
-        site.keep_journals(directory);
+    if let Err(reason) = &result {
+        terminal.note(reason);
+        site.save_journals(directory);
     }
     result
 }
 
 struct Run<'a> {
-    site: &'a Site<'a>,
+    site: &'a DrillEnvironment<'a>,
     judge: &'a Judge<'a>,
     operator: Operator<'a>,
     recovery_key: String,
 }
 
 impl Run<'_> {
-    fn all(&self, steps: &[Step], deadline: Option<Instant>, counts: &mut Counts) -> Verdict {
+    fn run_steps(
+        &self,
+        steps: &[DrillStep],
+        deadline: Option<Instant>,
+        counts: &mut DrillCounts,
+    ) -> JudgeResult {
         // An outer balancer needs some checks for a new site.
-        self.judge.excuse();
+        self.judge.start_grace_period();
         self.judge.await_users()?;
         if !self.site.setup.released {
             self.judge.settle()?;
         }
         for together in steps.chunk_by(|step, next| {
-            matches!(step, Step::Do(_, Manner::Overlapping(_))) && *next != Step::Mend
+            matches!(step, DrillStep::Do(_, CommandMode::Overlapping(_)))
+                && *next != DrillStep::Mend
         }) {
             if deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                counts.left += together.len();
+                counts.skipped_steps += together.len();
                 continue;
             }
-            counts.commands +=
-                together.iter().filter(|step| matches!(step, Step::Do(..) | Step::Mend)).count();
+            counts.commands += together
+                .iter()
+                .filter(|step| matches!(step, DrillStep::Do(..) | DrillStep::Mend))
+                .count();
             match together {
-                [Step::Mend] => self.mend()?,
-                _ => self.take(together)?,
+                [DrillStep::Mend] => self.recover()?,
+                _ => self.run_overlapping(together)?,
             }
         }
         if self.site.has_fault() {
-            self.mend()?;
+            self.recover()?;
         }
-        self.judge.kept_in_records()
+        self.judge.check_records()
     }
 
     /// Takes steps that overlap, and judges when all have ended.
-    fn take(&self, steps: &[Step]) -> Verdict {
-        let members = if steps.iter().any(|step| matches!(step, Step::Break(..))) {
+    fn run_overlapping(&self, steps: &[DrillStep]) -> JudgeResult {
+        let members = if steps.iter().any(|step| matches!(step, DrillStep::Break(..))) {
             self.operator.members()
         } else {
             Vec::new()
@@ -106,38 +120,41 @@ impl Run<'_> {
             for step in steps {
                 self.site.terminal.note(&format!("== {}", to_line(step)));
                 match step {
-                    Step::Do(action, manner) => {
+                    DrillStep::Do(action, manner) => {
                         running.push(scope.spawn(|| self.operator.act(*action, *manner)))
                     }
-                    Step::Break(fault, choice) => self.cause(*fault, *choice, &members),
-                    Step::Shell(name, line) => {
+                    DrillStep::Break(fault, choice) => self.inject(*fault, *choice, &members),
+                    DrillStep::Shell(name, line) => {
                         self.site.terminal.record(&format!("{name}$ {line}"));
-                        let ended = self.site.lab[name].shell(line);
+                        let output = self.site.lab[name].shell(line);
                         self.site.terminal.note(&format!(
                             "ends with {}:\n{}{}",
-                            ended.code, ended.stdout, ended.stderr
+                            output.code, output.stdout, output.stderr
                         ));
                     }
-                    Step::Mend => unreachable!("no step overlaps it"),
+                    DrillStep::Mend => unreachable!("no step overlaps it"),
                 }
-                if let Step::Do(_, Manner::Overlapping(milliseconds)) = step {
+                if let DrillStep::Do(_, CommandMode::Overlapping(milliseconds)) = step {
                     sleep(Duration::from_millis(*milliseconds));
                 }
             }
             self.await_all(running)
         })?;
-        self.judge
-            .hear(&Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.change.clone())));
-        self.judge.done()?;
+        self.judge.record_claims(&Vec::from_iter(
+            outcomes.iter().filter_map(|outcome| outcome.change.clone()),
+        ));
+        self.judge.check_done()?;
         if self.site.has_fault() {
             self.judge.await_diagnosis()?;
         } else {
-            self.judge.served()?;
+            self.judge.check_served()?;
             // Of commands that overlap, each may have to wait, or share the fate of another. None may end in a plain error, unless its server reboots.
-            let reboots = steps.iter().any(|step| matches!(step, Step::Do(Action::Reboot(_), _)));
-            let mut surprises = outcomes.iter().filter_map(|outcome| outcome.surprise.as_ref());
-            if let Some(Said { code, text }) =
-                surprises.find(|said| outcomes.len() == 1 || (said.code == Some(1) && !reboots))
+            let reboots = steps
+                .iter()
+                .any(|step| matches!(step, DrillStep::Do(OperatorAction::Reboot(_), _)));
+            let mut surprises = outcomes.iter().filter_map(|outcome| outcome.unexpected.as_ref());
+            if let Some(TerminalOutput { code, text }) =
+                surprises.find(|result| outcomes.len() == 1 || (result.code == Some(1) && !reboots))
             {
                 let end =
                     code.map_or("does not end".to_owned(), |code| format!("ends with {code}"));
@@ -148,31 +165,36 @@ impl Run<'_> {
             }
             self.judge.settle()?;
         }
-        self.judge.served().and_then(|()| self.judge.kept())
+        self.judge.check_served().and_then(|()| self.judge.check_kept())
     }
 
-    fn await_all(&self, running: Vec<ScopedJoinHandle<'_, Outcome>>) -> Verdict<Vec<Outcome>> {
-        let mut looked = Instant::now();
+    fn await_all(
+        &self,
+        running: Vec<ScopedJoinHandle<'_, ActionOutcome>>,
+    ) -> JudgeResult<Vec<ActionOutcome>> {
+        let mut last_check = Instant::now();
         while !running.iter().all(ScopedJoinHandle::is_finished) {
             sleep(Duration::from_millis(50));
-            if looked.elapsed() > LOOK_EVERY {
-                self.judge.look()?;
-                looked = Instant::now();
+            if last_check.elapsed() > STATUS_INTERVAL {
+                self.judge.check_status()?;
+                last_check = Instant::now();
             }
         }
         Ok(running.into_iter().map(|action| action.join().unwrap()).collect())
     }
 
-    fn cause(&self, fault: Fault, choice: usize, members: &[String]) {
+    fn inject(&self, fault: DrillFault, choice: usize, members: &[String]) {
         let setup = &self.site.setup;
-        let has_own_nginx =
-            setup.front == Front::Behind || matches!(setup.kind, Kind::Static | Kind::Php);
+        let has_own_nginx = setup.front == DrillFrontend::Behind
+            || matches!(setup.kind, DrillServiceKind::Static | DrillServiceKind::Php);
         let fits = |name: &&String| {
             // A server that reboots may not answer at all.
             let code = self.site.lab[name].shell("systemctl is-system-running").code;
             let is_running = matches!(code, 0 | 1) && !self.site.is_broken(name);
             is_running
-                && (fault != Fault::StoppedBalancer || has_own_nginx || self.site.is_balancer(name))
+                && (fault != DrillFault::StoppedBalancer
+                    || has_own_nginx
+                    || self.site.is_balancer(name))
         };
         let fitting = Vec::from_iter(members.iter().filter(fits));
         let Some(name) = fitting.get(choice % fitting.len().max(1)) else {
@@ -180,26 +202,26 @@ impl Run<'_> {
         };
         // The loss of a majority, or of the only certificate, needs more than a new machine.
         let is_replaceable = members.len() > 2
-            && !(setup.front == Front::Domain && setup.balancers == [name.as_str()]);
-        self.judge.excuse();
-        self.site.cause(
-            if fault == Fault::Loss && !is_replaceable { Fault::PowerCut } else { fault },
+            && !(setup.front == DrillFrontend::Domain && setup.balancers == [name.as_str()]);
+        self.judge.start_grace_period();
+        self.site.inject(
+            if fault == DrillFault::Loss && !is_replaceable { DrillFault::PowerCut } else { fault },
             &self.site.lab[name],
         );
-        if fault == Fault::Loss {
-            self.judge.forget(name);
+        if fault == DrillFault::Loss {
+            self.judge.record_deleted_orders(name);
         }
     }
 
-    fn mend(&self) -> Verdict {
-        for lost in self.site.mend() {
-            if let Some(why) = self.operator.replace(&lost, &self.recovery_key) {
-                return Err(Violation(Rule::WayOut, why));
+    fn recover(&self) -> JudgeResult {
+        for lost in self.site.end_faults() {
+            if let Some(reason) = self.operator.replace(&lost, &self.recovery_key) {
+                return Err(Violation(Rule::WayOut, reason));
             }
-            self.site.let_users_in(&lost);
+            self.site.add_haproxy_frontend(&lost);
         }
         self.judge.settle()?;
-        self.judge.done()?;
-        self.take(&[Step::Do(Action::Deploy, Manner::Whole)])
+        self.judge.check_done()?;
+        self.run_overlapping(&[DrillStep::Do(OperatorAction::Deploy, CommandMode::Whole)])
     }
 }

@@ -8,24 +8,24 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
-use crate::project::SECRET;
+use crate::project::SECRET_SUFFIX;
 
 /// Time in which a command ends after Ctrl-C. Then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of a command.
 #[derive(Clone, Debug, Default)]
-pub struct Said {
+pub struct TerminalOutput {
     /// Missing if the operator has ended the command.
     pub code: Option<i32>,
     /// Standard output and standard error.
     pub text: String,
 }
 
-pub struct Terminal {
+pub struct DrillTerminal {
     began: Instant,
     transcript: File,
     commands: Mutex<Vec<String>>,
@@ -33,7 +33,7 @@ pub struct Terminal {
     leak: Mutex<Option<String>>,
 }
 
-impl Terminal {
+impl DrillTerminal {
     pub fn open(transcript: &Path) -> Self {
         let (commands, leak) = Default::default();
         Self {
@@ -70,39 +70,39 @@ impl Terminal {
     }
 
     /// Notes it if the output of a command has the value of a variable.
-    pub fn inspect(&self, line: &str, output: &str) {
-        if let Some(quote) = output.lines().find(|printed| printed.contains(SECRET)) {
+    pub fn check_for_leak(&self, line: &str, output: &str) {
+        if let Some(quote) = output.lines().find(|printed| printed.contains(SECRET_SUFFIX)) {
             self.leak.lock().unwrap().get_or_insert(format!("`{line}` shows: {quote}"));
         }
     }
 
     /// Runs a command and records it. `stop` gets its age, and says which signal ends it.
-    pub fn type_in(
+    pub fn run_and_record(
         &self,
-        laptop: &Server,
+        laptop: &LabServer,
         line: &str,
         stop: impl Fn(Duration) -> Option<Signal>,
-    ) -> Said {
+    ) -> TerminalOutput {
         self.record(&format!("laptop$ {line}"));
-        let said = self.run(laptop, line, stop);
+        let result = self.run(laptop, line, stop);
         let end =
-            said.code.map_or("was interrupted".to_owned(), |code| format!("ends with {code}"));
-        self.note(&format!("{line} {end}:\n{}", said.text));
-        if said.code != Some(0) {
+            result.code.map_or("was interrupted".to_owned(), |code| format!("ends with {code}"));
+        self.note(&format!("{line} {end}:\n{}", result.text));
+        if result.code != Some(0) {
             self.commands.lock().unwrap().push(format!("# {line} {end}"));
         }
-        said
+        result
     }
 
     /// Runs a command that only looks, without a record.
     pub fn run(
         &self,
-        laptop: &Server,
+        laptop: &LabServer,
         line: &str,
         stop: impl Fn(Duration) -> Option<Signal>,
-    ) -> Said {
+    ) -> TerminalOutput {
         // A file and no pipe, because a master connection of ssh may outlast the command.
-        let (mut output, typing) = (tempfile::tempfile().unwrap(), laptop.typing(line));
+        let (mut output, typing) = (tempfile::tempfile().unwrap(), laptop.user_command(line));
         // A shell starts its background jobs with Ctrl-C ignored.
         let mut command = Command::new("env");
         command
@@ -137,12 +137,12 @@ impl Terminal {
         let mut bytes = Vec::new();
         output.rewind().and_then(|()| output.read_to_end(&mut bytes)).unwrap();
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        self.inspect(line, &text);
-        Said { code, text }
+        self.check_for_leak(line, &text);
+        TerminalOutput { code, text }
     }
 }
 
 /// Returns the rule that presses Ctrl-C at an age.
-pub fn until(limit: Duration) -> impl Fn(Duration) -> Option<Signal> {
+pub fn interrupt_after(limit: Duration) -> impl Fn(Duration) -> Option<Signal> {
     move |age| (age > limit).then_some(Signal::INT)
 }

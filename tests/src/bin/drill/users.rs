@@ -23,20 +23,20 @@ const ROUNDS_MAX: usize = 7_200;
 
 /// Time after which a user tries the next address of the site, and the time limit for an answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum RequestPurpose {
     Page,
     StyleSheet,
     Order,
-    Trespass,
+    ClosedPath,
 }
 
 /// Request that has ended.
 #[derive(Clone, Debug)]
-pub struct Visit {
-    pub purpose: Purpose,
+pub struct UserRequest {
+    pub purpose: RequestPurpose,
     pub path: String,
     pub began: Instant,
     pub ended: Instant,
@@ -46,9 +46,9 @@ pub struct Visit {
     pub text: String,
 }
 
-impl Visit {
+impl UserRequest {
     pub fn has_failed(&self) -> bool {
-        self.purpose != Purpose::Trespass && self.status != Some(200)
+        self.purpose != RequestPurpose::ClosedPath && self.status != Some(200)
     }
 
     /// Returns the value of a word such as `release=v3` in the answer.
@@ -59,7 +59,7 @@ impl Visit {
 
 /// Addresses of the site, and its certificate if it has HTTPS.
 #[derive(Clone)]
-pub struct Entrance {
+pub struct ShopEndpoint {
     pub addresses: Vec<SocketAddr>,
     pub certificate: Option<String>,
 }
@@ -69,25 +69,26 @@ pub struct Users(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    visits: Mutex<Vec<Visit>>,
-    is_over: AtomicBool,
+    visits: Mutex<Vec<UserRequest>>,
+    is_stopped: AtomicBool,
 }
 
 impl Users {
-    pub fn start(entrance: &Entrance, do_order: bool) -> Self {
+    pub fn start(endpoint: &ShopEndpoint, do_order: bool) -> Self {
         let shared = Arc::new(Shared::default());
         for number in 0..USERS {
-            let mut addresses = entrance.addresses.clone();
-            addresses.rotate_left(number % entrance.addresses.len());
-            let tls = entrance.certificate.as_deref().map(trust);
-            let user = User { number, addresses, tls, kept: None, shared: Arc::clone(&shared) };
+            let mut addresses = endpoint.addresses.clone();
+            addresses.rotate_left(number % endpoint.addresses.len());
+            let tls = endpoint.certificate.as_deref().map(tls_config_trusting);
+            let user =
+                User { number, addresses, tls, idle_connection: None, shared: Arc::clone(&shared) };
             std::thread::spawn(move || user.browse(do_order));
         }
         Self(shared)
     }
 
     /// Returns the requests that have ended since then, in the order of their ends.
-    pub fn since(&self, then: Instant) -> Vec<Visit> {
+    pub fn since(&self, then: Instant) -> Vec<UserRequest> {
         let visits = self.0.visits.lock().unwrap();
         visits[visits.partition_point(|visit| visit.ended < then)..].to_vec()
     }
@@ -95,11 +96,11 @@ impl Users {
 
 impl Drop for Users {
     fn drop(&mut self) {
-        self.0.is_over.store(true, Relaxed);
+        self.0.is_stopped.store(true, Relaxed);
     }
 }
 
-fn trust(certificate: &str) -> Arc<ClientConfig> {
+fn tls_config_trusting(certificate: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
     let builder =
@@ -119,58 +120,61 @@ struct User {
     number: usize,
     addresses: Vec<SocketAddr>,
     tls: Option<Arc<ClientConfig>>,
-    kept: Option<BufReader<Box<dyn Stream>>>,
+    idle_connection: Option<BufReader<Box<dyn Stream>>>,
     shared: Arc<Shared>,
 }
 
 impl User {
     fn browse(mut self, do_order: bool) {
         for round in 0..ROUNDS_MAX {
-            if self.shared.is_over.load(Relaxed) {
+            if self.shared.is_stopped.load(Relaxed) {
                 return;
             }
-            if let Some(style) = self.visit(Purpose::Page, "/".to_owned()).fact("href") {
-                self.visit(Purpose::StyleSheet, style.to_owned());
+            if let Some(style) = self.visit(RequestPurpose::Page, "/".to_owned()).fact("href") {
+                self.visit(RequestPurpose::StyleSheet, style.to_owned());
             }
             if do_order {
                 self.visit(
-                    Purpose::Order,
+                    RequestPurpose::Order,
                     format!("/cgi-bin/order?order-{}-{round}.", self.number),
                 );
             }
             if round % USERS == self.number {
-                self.visit(Purpose::Trespass, CLOSED_PATH.to_owned());
+                self.visit(RequestPurpose::ClosedPath, CLOSED_PATH.to_owned());
             }
             std::thread::sleep(PAUSE);
         }
     }
 
-    fn visit(&mut self, purpose: Purpose, path: String) -> Visit {
-        let method = if purpose == Purpose::Order { "POST" } else { "GET" };
+    fn visit(&mut self, purpose: RequestPurpose, path: String) -> UserRequest {
+        let method = if purpose == RequestPurpose::Order { "POST" } else { "GET" };
         let request =
             format!("{method} {path} HTTP/1.1\r\nhost: {DOMAIN}\r\ncontent-length: 0\r\n\r\n");
-        let (began, was_kept) = (Instant::now(), self.kept.is_some());
-        let answer = match self.send(&request) {
+        let (began, was_kept) = (Instant::now(), self.idle_connection.is_some());
+        let response = match self.send(&request) {
             // As a browser does if the server has closed an idle connection.
             Err(error) if was_kept && is_closed(&error) => self.send(&request),
-            answer => answer,
+            response => response,
         };
-        let (status, text) = match answer {
-            Ok(answer) => (Some(answer.status), String::from_utf8_lossy(&answer.body).into_owned()),
+        let (status, text) = match response {
+            Ok(response) => {
+                (Some(response.status), String::from_utf8_lossy(&response.body).into_owned())
+            }
             Err(error) => (None, error.to_string()),
         };
         let mut visits = self.shared.visits.lock().unwrap();
-        let visit = Visit { purpose, path, began, ended: Instant::now(), status, text };
+        let visit = UserRequest { purpose, path, began, ended: Instant::now(), status, text };
         visits.push(visit.clone());
         visit
     }
 
     fn send(&mut self, request: &str) -> io::Result<RawResponse> {
         let mut connection =
-            self.kept.take().map_or_else(|| self.connect().map(BufReader::new), Ok)?;
-        let answer = exchange(&mut connection, request.as_bytes())?;
-        self.kept = (self.number > 0 && !answer.closes_connection).then_some(connection);
-        Ok(answer)
+            self.idle_connection.take().map_or_else(|| self.connect().map(BufReader::new), Ok)?;
+        let response = exchange(&mut connection, request.as_bytes())?;
+        self.idle_connection =
+            (self.number > 0 && !response.closes_connection).then_some(connection);
+        Ok(response)
     }
 
     fn connect(&mut self) -> io::Result<Box<dyn Stream>> {
@@ -181,7 +185,7 @@ impl User {
         }
         let stream = stream?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let Some(tls) = self.tls.clone() else { return Ok(Box::new(stream)) };
         Ok(Box::new(StreamOwned::new(
             ClientConnection::new(tls, DOMAIN.try_into().unwrap()).unwrap(),

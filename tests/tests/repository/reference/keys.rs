@@ -4,7 +4,7 @@ use baton_host::config::{Config, ConfigError};
 use baton_spec::service;
 use serde_json::{Value, json};
 
-use super::{compare, compare_page, table};
+use super::{assert_current, assert_page_current, table};
 
 /// Types of JSON Schema, each with a value in TOML.
 const TYPES: [(&str, &str); 6] = [
@@ -17,10 +17,10 @@ const TYPES: [(&str, &str); 6] = [
 ];
 
 /// Tables whose second part is a name that people choose.
-const NAMED: [&str; 3] = ["groups", "gates", "notifications"];
+const NAMED_TABLES: [&str; 3] = ["groups", "gates", "notifications"];
 
 /// Tables with a line without which the parser does not look at the other keys.
-const FIRST_KEYS: [(&str, &str); 2] =
+const REQUIRED_KEYS: [(&str, &str); 2] =
     [("[groups.web.container]", "engine = 'docker'"), ("[[worker]]", "name = 'mail'")];
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ fn tables(example: &str, takes_type: impl Fn(&str) -> bool) -> Vec<Table> {
         if line.starts_with('[') {
             let mut parts: Vec<_> = line.trim_matches(['[', ']']).split('.').collect();
             let mut head = line.to_owned();
-            if NAMED.contains(&parts[0]) {
+            if NAMED_TABLES.contains(&parts[0]) {
                 parts[1] = "NAME";
                 head = format!("[{}]", parts.join("."));
             }
@@ -64,7 +64,7 @@ fn tables(example: &str, takes_type: impl Fn(&str) -> bool) -> Vec<Table> {
             assert!(!about.is_empty(), "the example does not explain {name}");
             let mut head = tables[at].head.replace("NAME", "web");
             if let Some((_, line)) =
-                FIRST_KEYS.iter().find(|(table, line)| *table == head && !line.starts_with(name))
+                REQUIRED_KEYS.iter().find(|(table, line)| *table == head && !line.starts_with(name))
             {
                 head = format!("{head}\n{line}");
             }
@@ -108,7 +108,7 @@ fn page(file: &str, introduction: &str, tables: &[Table]) -> String {
 }
 
 /// Returns the schema of a part of a table, and makes `table` one that has no other parts.
-fn part<'a>(table: &'a mut Value, name: &str) -> &'a mut Value {
+fn property<'a>(table: &'a mut Value, name: &str) -> &'a mut Value {
     table["type"] = json!("object");
     if name == "NAME" {
         return &mut table["additionalProperties"];
@@ -124,7 +124,7 @@ fn schema(file: &str, tables: &[Table]) -> String {
             .trim_matches(['[', ']'])
             .split('.')
             .filter(|it| !it.is_empty())
-            .fold(&mut top, part);
+            .fold(&mut top, property);
         if !about.is_empty() {
             table["description"] = json!(about);
         }
@@ -133,17 +133,17 @@ fn schema(file: &str, tables: &[Table]) -> String {
             table = &mut table["items"];
         }
         for key in keys {
-            *key.name.split('.').fold(&mut *table, part) =
+            *key.name.split('.').fold(&mut *table, property) =
                 json!({"description": key.about, "type": key.types});
         }
     }
     serde_json::to_string_pretty(&top).unwrap() + "\n"
 }
 
-fn compare_both(file: &str, introduction: &str, tables: &[Table]) {
+fn assert_page_and_schema_current(file: &str, introduction: &str, tables: &[Table]) {
     let name = file.replace('.', "-");
-    compare_page(&format!("{name}.md"), file, &page(file, introduction, tables));
-    compare(&format!("{name}.schema.json"), &schema(file, tables));
+    assert_page_current(&format!("{name}.md"), file, &page(file, introduction, tables));
+    assert_current(&format!("{name}.schema.json"), &schema(file, tables));
 }
 
 #[test]
@@ -158,7 +158,11 @@ fn the_page_and_the_schema_of_node_toml_are_current() {
     };
     let introduction = "`/etc/baton/node.toml` has the settings of one server, and all that gives power over it. The daemon reads it when it \
                         starts. A variable and an option override each key of the first table: `BATON_DATA_DIR` and `--data-dir` for `data_dir`.";
-    compare_both("node.toml", introduction, &tables(&Config::example(), takes_type));
+    assert_page_and_schema_current(
+        "node.toml",
+        introduction,
+        &tables(&Config::example(), takes_type),
+    );
 }
 
 #[test]
@@ -171,7 +175,11 @@ fn the_page_and_the_schema_of_baton_toml_are_current() {
     };
     let introduction = "`baton.toml` lies at the top of a release, and says how to run it. Each server fills in `${name}` from `vars` in its \
                         [node.toml](node-toml.md).";
-    compare_both("baton.toml", introduction, &tables(service::EXAMPLE, takes_type));
+    assert_page_and_schema_current(
+        "baton.toml",
+        introduction,
+        &tables(service::EXAMPLE, takes_type),
+    );
 }
 
 #[test]
@@ -179,5 +187,5 @@ fn the_schema_of_a_groups_file_is_current() {
     let schema = schemars::generate::SchemaSettings::draft07()
         .into_generator()
         .into_root_schema_for::<baton_rollout::cluster::document::GroupDocument>();
-    compare("group-toml.schema.json", &format!("{:#}\n", schema.to_value()));
+    assert_current("group-toml.schema.json", &format!("{:#}\n", schema.to_value()));
 }

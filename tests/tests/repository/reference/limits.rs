@@ -1,6 +1,6 @@
 //! Page of the limits that people can meet. Each value comes from its constant.
 
-use super::{compare_page, source, table};
+use super::{assert_page_current, source, table};
 use Unit::{Bytes, Count, Seconds};
 
 #[derive(Clone, Copy)]
@@ -148,7 +148,7 @@ fn value(file: &str, name: &str) -> u64 {
         .product()
 }
 
-fn in_words(value: u64, unit: Unit) -> String {
+fn format_value(value: u64, unit: Unit) -> String {
     let steps: &[(u64, &str)] = match unit {
         Count => &[(1, "")],
         Bytes => &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")],
@@ -164,11 +164,11 @@ fn in_words(value: u64, unit: Unit) -> String {
 fn the_page_of_limits_is_current() {
     let rows = LIMITS.iter().flat_map(|(subject, limits)| {
         limits.iter().map(|(file, name, unit, what)| {
-            [subject.to_lowercase(), (*what).to_owned(), in_words(value(file, name), *unit)]
+            [subject.to_lowercase(), (*what).to_owned(), format_value(value(file, name), *unit)]
         })
     });
     let head = "These limits are fixed. [The measurements](../measurements.md) say which sizes were tried.";
-    compare_page(
+    assert_page_current(
         "limits.md",
         "Limits",
         &format!("{head}\n\n{}", table(["subject", "limit", "at most"], rows)),

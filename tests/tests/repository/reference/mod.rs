@@ -6,23 +6,23 @@ mod limits;
 use std::process::Command;
 
 use baton_node::monitor::metrics;
-use baton_tests::programs::{baton, run};
+use baton_tests::binaries::{baton, run};
 
 use crate::ROOT;
 
 const NOTE: &str = "<!-- Made from the code by tests/tests/repository/reference/. Do not edit. -->";
 
-fn compare(name: &str, text: &str) {
+fn assert_current(name: &str, text: &str) {
     let path = format!("{ROOT}/docs/reference/{name}");
     if std::env::var_os("BATON_WRITE_REFERENCE").is_some() {
         std::fs::write(&path, text).unwrap();
     }
-    let is_current = std::fs::read_to_string(&path).is_ok_and(|present| present == text);
+    let is_current = std::fs::read_to_string(&path).is_ok_and(|existing| existing == text);
     assert!(is_current, "{name} is out of date: BATON_WRITE_REFERENCE=1 ./check quick reference::");
 }
 
-fn compare_page(name: &str, title: &str, text: &str) {
-    compare(name, &format!("{NOTE}\n# {title}\n\n{}\n", text.trim_end()));
+fn assert_page_current(name: &str, title: &str, text: &str) {
+    assert_current(name, &format!("{NOTE}\n# {title}\n\n{}\n", text.trim_end()));
 }
 
 fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
@@ -37,9 +37,11 @@ fn source(path: &str) -> String {
 }
 
 /// Returns the sections about a command and its subcommands.
-fn sections(words: &[&str]) -> String {
-    let asked = if words.is_empty() { &["help", "--all"][..] } else { &["--help"] };
-    let help = run(Command::new(baton()).env_clear().args(words).args(asked)).code(0).stdout;
+fn sections(subcommand: &[&str]) -> String {
+    let help_args = if subcommand.is_empty() { &["help", "--all"][..] } else { &["--help"] };
+    let help = run(Command::new(baton()).env_clear().args(subcommand).args(help_args))
+        .assert_code(0)
+        .stdout;
     let after_usage = help.split_once("Usage:").unwrap().1;
     let lists =
         after_usage.split("\nOptions").next().unwrap().split("\nArguments:").next().unwrap();
@@ -47,14 +49,14 @@ fn sections(words: &[&str]) -> String {
     let names = lists.lines().filter(is_item).filter_map(|line| line.split_whitespace().next());
     let below: String = names
         .filter(|name| *name != "help")
-        .map(|name| sections(&[words, &[name]].concat()))
+        .map(|name| sections(&[subcommand, &[name]].concat()))
         .collect();
     let own = help.split("\nOptions of all commands:").next().unwrap();
     let own: Vec<_> = own.trim_end().lines().map(str::trim_end).collect();
-    let title = [&["baton"], words].concat().join(" ");
+    let title = [&["baton"], subcommand].concat().join(" ");
     format!(
         "{} {title}\n\n```text\n{}\n```\n\n{below}",
-        "#".repeat(words.len().max(1) + 1),
+        "#".repeat(subcommand.len().max(1) + 1),
         own.join("\n")
     )
 }
@@ -65,16 +67,16 @@ fn the_page_of_commands_is_current() {
                 working, and are not listed; the [changelog](../../CHANGELOG.md) has them.";
     let text = sections(&[]);
     assert!(text.contains("### baton rollout show"), "{text}");
-    compare_page("commands.md", "Commands", &format!("{head}\n\n{text}"));
+    assert_page_current("commands.md", "Commands", &format!("{head}\n\n{text}"));
 }
 
 #[test]
 fn the_first_help_fits_on_one_screen_and_lists_commands_that_exist() {
-    let help = run(Command::new(baton()).arg("--help")).code(0).stdout;
+    let help = run(Command::new(baton()).arg("--help")).assert_code(0).stdout;
     assert!(help.lines().count() < 24 && help.lines().all(|it| it.len() <= 80), "{help}");
     assert!(help.contains("\n  deploy ") && help.contains("baton help --all"), "{help}");
     for name in help.lines().filter_map(|it| it.strip_prefix("  ")?.split(' ').next()) {
-        run(Command::new(baton()).args([name, "--help"])).code(0);
+        run(Command::new(baton()).args([name, "--help"])).assert_code(0);
     }
 }
 
@@ -87,7 +89,7 @@ fn the_page_of_exit_codes_is_current() {
         [definition.split(['=', ',']).nth(1).unwrap().trim().to_owned(), meaning.to_owned()]
     });
     let own = "`baton run` ends with the code of its command, and so does `baton guard` if its command fails. `baton demo --help` has the codes of the demo.";
-    compare_page(
+    assert_page_current(
         "exit-codes.md",
         "Exit codes",
         &format!("{}\n{own}", table(["code", "meaning"], rows)),
@@ -96,11 +98,16 @@ fn the_page_of_exit_codes_is_current() {
 
 #[test]
 fn the_page_of_metrics_is_current() {
-    let rows = metrics::describe().unwrap().into_iter().map(|it| {
-        [format!("`baton_{}`", it.name), it.kind.to_owned(), it.labels.join(", "), it.help]
+    let rows = metrics::describe().unwrap().into_iter().map(|metric| {
+        [
+            format!("`baton_{}`", metric.name),
+            metric.kind.to_owned(),
+            metric.labels.join(", "),
+            metric.help,
+        ]
     });
     let head = "Each daemon serves these at `/metrics`: see [monitoring](monitoring.md). All have the label `mesh`. A value that a server does not know is left out.";
-    compare_page(
+    assert_page_current(
         "metrics.md",
         "Metrics",
         &format!("{head}\n\n{}", table(["name", "type", "labels", "meaning"], rows)),

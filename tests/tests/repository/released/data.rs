@@ -21,14 +21,17 @@ use baton_protocol::node::Node;
 use baton_rollout::cluster::ClusterState;
 use baton_rollout::cluster::document::GroupDocument;
 use baton_rollout::cluster::rollout::RolloutPhase;
-use baton_tests::programs::{Ended, baton, run};
-use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD};
+use baton_tests::binaries::{ExitOutput, baton, run};
+use baton_tests::released::{
+    FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
+    FORMAT_6_COMMIT, ReleasedData,
+};
 
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-fn stored_cluster(dir: &Path) -> ClusterState {
+fn stored_cluster_state(dir: &Path) -> ClusterState {
     codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&DiskKey::ClusterState])
         .unwrap()
 }
@@ -39,21 +42,21 @@ fn mesh_file(dir: &Path) -> MeshFile {
 }
 
 /// Runs a command on a data directory. A daemon that is started this way must fail before it opens a port.
-fn on(dir: &Path, words: &[&str]) -> Ended {
-    run(Command::new(baton()).args(words).args(["--config", "/dev/null", "--data-dir"]).arg(dir))
+fn run_on(dir: &Path, args: &[&str]) -> ExitOutput {
+    run(Command::new(baton()).args(args).args(["--config", "/dev/null", "--data-dir"]).arg(dir))
 }
 
 /// Returns the bytes of every file below a directory.
 fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
-    let paths = run(Command::new("find").arg(dir).args(["-type", "f"])).code(0).stdout;
+    let paths = run(Command::new("find").arg(dir).args(["-type", "f"])).assert_code(0).stdout;
     paths.lines().map(|path| (path.to_owned(), std::fs::read(path).unwrap())).collect()
 }
 
 /// Compares a state, and the releases of `web1`, with what the released program has shown.
-fn assert_whole(frozen: &Frozen, cluster: &ClusterState) {
+fn assert_state_intact(frozen: &ReleasedData, cluster: &ClusterState) {
     for (name, group) in cluster.groups() {
         let printed = GroupDocument::from_toml(&cluster.document(name).to_toml()).unwrap();
-        let order = cluster
+        let replacement = cluster
             .build_replacement(
                 (&printed, cluster.document_generation(name)),
                 |_| Err(String::new()),
@@ -63,18 +66,18 @@ fn assert_whole(frozen: &Frozen, cluster: &ClusterState) {
         // From the sixth level on, the order itself goes into the log, and the comparison below tells.
         if cluster.level() < Level::SIXTH {
             assert_eq!(
-                cluster.commands_for(&order),
+                cluster.commands_for(&replacement),
                 Ok(Vec::new()),
                 "its own document changes {name}"
             );
         }
         assert_eq!(
-            (order.definition, &order.policy),
+            (replacement.definition, &replacement.policy),
             (group.settings.definition.clone().unwrap_or_default(), &group.policy)
         );
     }
     let shown = |command: &str, field: &str| -> Vec<String> {
-        let all = frozen.shown(command);
+        let all = frozen.command_output(command);
         let mut all: Vec<_> = all
             .as_array()
             .unwrap()
@@ -134,17 +137,20 @@ fn assert_whole(frozen: &Frozen, cluster: &ClusterState) {
 }
 
 #[test]
-fn data_from_the_second_format_on_opens_whole() {
-    [SECOND, THIRD, FOURTH, FIFTH, SIXTH].map(Frozen::of).iter().for_each(opens_whole);
+fn data_of_format_2_and_later_opens_intact() {
+    [FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT, FORMAT_6_COMMIT]
+        .map(ReleasedData::unpack)
+        .iter()
+        .for_each(assert_opens_intact);
 }
 
 #[test]
-fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
-    let (frozen, name) = (Frozen::of(FOURTH), "api".parse().unwrap());
+fn format_4_group_keeps_its_definition_secrets_and_job() {
+    let (frozen, name) = (ReleasedData::unpack(FORMAT_4_COMMIT), "api".parse().unwrap());
     for server in ["web1", "web2"] {
         let dir = frozen.data_dir(server);
         let (cluster, key) =
-            (stored_cluster(&dir), keys::load(&dir, KeyFile::Node).unwrap().unwrap());
+            (stored_cluster_state(&dir), keys::load(&dir, KeyFile::Node).unwrap().unwrap());
         let api = &cluster.groups()[&name];
         let (settings, revision) = (&api.settings, api.settings.revision(api.settings.in_force));
         let values = cluster.vault(&name).unwrap().open(settings.keys(), &revision, &[&key]);
@@ -165,9 +171,9 @@ fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
 }
 
 #[test]
-fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
-    let frozen = Frozen::of(FIFTH);
-    let cluster = stored_cluster(&frozen.data_dir("web2"));
+fn format_5_groups_keep_their_kind_domain_runtime_and_key() {
+    let frozen = ReleasedData::unpack(FORMAT_5_COMMIT);
+    let cluster = stored_cluster_state(&frozen.data_dir("web2"));
     let [wiki, chat] = ["wiki", "chat"].map(|name| &cluster.groups()[&name.parse().unwrap()]);
     assert_eq!(wiki.settings.definition.as_ref().unwrap().layout.kind.unwrap().name(), "static");
     assert_eq!(wiki.domains()[0].as_str(), "wiki.example");
@@ -183,9 +189,9 @@ fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
 }
 
 #[test]
-fn groups_of_the_sixth_format_have_their_document_snippets_worker_and_key_that_builds() {
-    let frozen = Frozen::of(SIXTH);
-    let cluster = stored_cluster(&frozen.data_dir("web2"));
+fn format_6_groups_keep_their_document_snippets_worker_and_build_key() {
+    let frozen = ReleasedData::unpack(FORMAT_6_COMMIT);
+    let cluster = stored_cluster_state(&frozen.data_dir("web2"));
     let name = "feed".parse().unwrap();
     assert_eq!(
         cluster.document(&name),
@@ -205,7 +211,7 @@ fn groups_of_the_sixth_format_have_their_document_snippets_worker_and_key_that_b
     assert!(publisher.rights.permissions.contains(&Permission::Build));
 }
 
-fn opens_whole(frozen: &Frozen) {
+fn assert_opens_intact(frozen: &ReleasedData) {
     for server in ["web1", "web2", "lb1"] {
         let dir = frozen.data_dir(server);
         Node::check_disk(&read_state(&dir.join(STATE_FILE)).unwrap()).unwrap();
@@ -213,9 +219,9 @@ fn opens_whole(frozen: &Frozen) {
             keys::load_signer(&dir, mesh_file(&dir).mesh).unwrap().is_some(),
             server != "lb1"
         );
-        assert_whole(frozen, &stored_cluster(&dir));
+        assert_state_intact(frozen, &stored_cluster_state(&dir));
     }
-    let cluster = stored_cluster(&frozen.data_dir("web1"));
+    let cluster = stored_cluster_state(&frozen.data_dir("web1"));
     let mesh = cluster.mesh().unwrap().0;
     assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap().mesh, mesh);
     let key: Signer = text(&frozen.path("ci.key")).parse().unwrap();
@@ -229,14 +235,14 @@ fn opens_whole(frozen: &Frozen) {
 /// This pins the rules of each released level, down to the words of the audit log.
 #[test]
 fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
-    replay(&Frozen::of(SECOND), Level::LOWEST);
-    replay(&Frozen::of(THIRD), Level::THIRD);
-    replay(&Frozen::of(FOURTH), Level::FOURTH);
-    replay(&Frozen::of(FIFTH), Level::FIFTH);
-    replay(&Frozen::of(SIXTH), Level::SIXTH);
+    replay(&ReleasedData::unpack(FORMAT_2_COMMIT), Level::LOWEST);
+    replay(&ReleasedData::unpack(FORMAT_3_COMMIT), Level::THIRD);
+    replay(&ReleasedData::unpack(FORMAT_4_COMMIT), Level::FOURTH);
+    replay(&ReleasedData::unpack(FORMAT_5_COMMIT), Level::FIFTH);
+    replay(&ReleasedData::unpack(FORMAT_6_COMMIT), Level::SIXTH);
 }
 
-fn replay(frozen: &Frozen, level: Level) {
+fn replay(frozen: &ReleasedData, level: Level) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
     let saved: ClusterState = codec::decode_large(&disk[&DiskKey::ClusterState]).unwrap();
     let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
@@ -262,44 +268,56 @@ fn replay(frozen: &Frozen, level: Level) {
 }
 
 #[test]
-fn data_of_the_first_format_is_migrated_whole_and_its_old_files_stay() {
-    let frozen = Frozen::of(FIRST);
+fn format_1_data_is_migrated_intact_and_old_files_are_kept() {
+    let frozen = ReleasedData::unpack(FORMAT_1_COMMIT);
     for server in ["web2", "web1", "lb1"] {
         let dir = frozen.data_dir(server);
         let before = contents(&dir);
-        assert!(on(&dir, &["node"]).code(4).stderr.contains("baton migrate"));
-        let said = on(&dir, &["migrate"]).code(0).stdout;
-        assert!(said.contains("Not carried over:\n  join tokens"), "{said}");
+        assert!(run_on(&dir, &["node"]).assert_code(4).stderr.contains("baton migrate"));
+        let output = run_on(&dir, &["migrate"]).assert_code(0).stdout;
+        assert!(output.contains("Not carried over:\n  join tokens"), "{output}");
         let after: Vec<_> = contents(&dir).into_values().collect();
         for (path, _) in before.iter().filter(|(_, bytes)| !after.contains(bytes)) {
             assert!(path.ends_with("/record"), "{path} is lost");
         }
-        assert!(on(&dir, &["migrate"]).code(0).stdout.contains("has the present format already"));
+        assert!(
+            run_on(&dir, &["migrate"])
+                .assert_code(0)
+                .stdout
+                .contains("has the present format already")
+        );
     }
     let inherited = std::fs::read(frozen.data_dir("web1").join("inherited")).unwrap();
-    assert_whole(&frozen, &codec::decode_large(&inherited).unwrap());
+    assert_state_intact(&frozen, &codec::decode_large(&inherited).unwrap());
     assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap_err(), TokenError::FormatV1);
 }
 
 /// The file `mesh` is written last, so this is the state after a crash just before the end.
 #[test]
 fn an_interrupted_migration_can_be_repeated() {
-    let frozen = Frozen::of(FIRST);
+    let frozen = ReleasedData::unpack(FORMAT_1_COMMIT);
     let dir = frozen.data_dir("web1");
-    on(&dir, &["migrate"]).code(0);
+    run_on(&dir, &["migrate"]).assert_code(0);
     std::fs::copy(dir.join("format-1/mesh"), dir.join("mesh")).unwrap();
-    on(&dir, &["migrate"]).code(0);
-    assert_whole(
+    run_on(&dir, &["migrate"]).assert_code(0);
+    assert_state_intact(
         &frozen,
         &codec::decode_large(&std::fs::read(dir.join("inherited")).unwrap()).unwrap(),
     );
 }
 
 #[test]
-fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
-    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
-        let command = if commit == FIRST { "migrate" } else { "node" };
-        let frozen = Frozen::of(commit);
+fn damaged_or_newer_state_is_reported_and_left_untouched() {
+    for commit in [
+        FORMAT_1_COMMIT,
+        FORMAT_2_COMMIT,
+        FORMAT_3_COMMIT,
+        FORMAT_4_COMMIT,
+        FORMAT_5_COMMIT,
+        FORMAT_6_COMMIT,
+    ] {
+        let command = if commit == FORMAT_1_COMMIT { "migrate" } else { "node" };
+        let frozen = ReleasedData::unpack(commit);
         let dir = frozen.data_dir("web1");
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
         let whole = std::fs::read(&path).unwrap();
@@ -308,16 +326,19 @@ fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
         (0..whole.len())
             .filter(|at| whole[*at..].starts_with(state))
             .for_each(|at| newer[at] = 200);
-        for (bytes, why) in [
+        for (bytes, expected) in [
             (newer, "a newer baton"),
             (whole[..whole.len() / 2].to_vec(), STATE_FILE),
             (b"no database".repeat(999), STATE_FILE),
         ] {
             std::fs::write(&path, bytes).unwrap();
             let before = contents(&dir);
-            let said = on(&dir, &[command]).code(1).stderr;
-            assert!(said.contains(why) && !said.contains("panicked"), "{commit}: {said}");
-            assert!(contents(&dir) == before, "{commit}: {said}");
+            let output = run_on(&dir, &[command]).assert_code(1).stderr;
+            assert!(
+                output.contains(expected) && !output.contains("panicked"),
+                "{commit}: {output}"
+            );
+            assert!(contents(&dir) == before, "{commit}: {output}");
         }
     }
 }

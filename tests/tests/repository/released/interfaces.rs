@@ -5,8 +5,11 @@ use std::process::Command;
 
 use baton_host::config::Config;
 use baton_spec::service;
-use baton_tests::programs::{baton, run};
-use baton_tests::released::{DIRECTORY, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
+use baton_tests::binaries::{baton, run};
+use baton_tests::released::{
+    DIRECTORY, FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
+    FORMAT_6_COMMIT,
+};
 use serde_json::Value;
 
 /// The API's test makes sure that this is what the code serves.
@@ -14,21 +17,21 @@ const API: &str = include_str!("../../../../docs/openapi.json");
 const EXITS: &str = include_str!("../../../../node/api/src/exit.rs");
 const METRICS: &str = include_str!("../../../../node/src/monitor/metrics.rs");
 
-struct Present {
+struct CurrentInterfaces {
     api: Value,
     /// Lines of the command line's code that begin a field or have a key of JSON.
     keys: String,
     helps: BTreeMap<String, Option<String>>,
 }
 
-impl Present {
+impl CurrentInterfaces {
     fn help(&mut self, command: &str) -> Option<&String> {
         let help = || {
-            let ended = run(Command::new(baton())
+            let output = run(Command::new(baton())
                 .arg("help")
                 .args(command.split(' ').skip(1))
                 .args((command == "baton").then_some("--all")));
-            (ended.code == 0).then_some(ended.stdout)
+            (output.code == 0).then_some(output.stdout)
         };
         self.helps.entry(command.to_owned()).or_insert_with(help).as_ref()
     }
@@ -40,9 +43,9 @@ impl Present {
         };
         // An option may be hidden. The first word that the program does not know is in its error, and nothing runs.
         self.help(command).is_some_and(is_shown) || {
-            let words = command.split(' ').skip(1).chain([option, "1", "--no-such-option"]);
-            let ended = run(Command::new(baton()).args(words)).code(2);
-            !ended.stderr.contains(&format!("unexpected argument '{option}'"))
+            let args = command.split(' ').skip(1).chain([option, "1", "--no-such-option"]);
+            let output = run(Command::new(baton()).args(args)).assert_code(2);
+            !output.stderr.contains(&format!("unexpected argument '{option}'"))
         }
     }
 
@@ -64,9 +67,9 @@ impl Present {
                 .iter()
                 .any(|it| self.keys.contains(it)),
             "route" => self.api["paths"][parts(' ').1][parts(' ').0].is_object(),
-            "field" => {
-                mentions(schema(parts('.').0), &|it| it["properties"].get(parts('.').1).is_some())
-            }
+            "field" => mentions(schema(parts('.').0), &|node| {
+                node["properties"].get(parts('.').1).is_some()
+            }),
             "value" => mentions(schema(parts('=').0), &|it| it.as_str() == Some(parts('=').1)),
             "metric" => METRICS.contains(&format!("\"{}\"", name.trim_start_matches("baton_"))),
             _ => panic!("{line}"),
@@ -95,32 +98,39 @@ fn mentions(schema: &Value, fits: &dyn Fn(&Value) -> bool) -> bool {
         }
 }
 
-fn present() -> Present {
+fn current_interfaces() -> CurrentInterfaces {
     let sources = ["cli/src", "node/src/monitor/rules"]
-        .map(|it| format!("{}/../{it}", env!("CARGO_MANIFEST_DIR")));
+        .map(|dir| format!("{}/../{dir}", env!("CARGO_MANIFEST_DIR")));
     let keys =
         run(Command::new("grep").args(["-rhE", r#""\w+":|^    (pub\S* )?\w+: "#]).args(sources))
-            .code(0)
+            .assert_code(0)
             .stdout;
-    Present { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
+    CurrentInterfaces { api: serde_json::from_str(API).unwrap(), keys, helps: BTreeMap::new() }
 }
 
 #[test]
-fn no_released_command_option_key_exit_code_field_route_or_metric_is_gone() {
-    let (mut present, mut gone) = (present(), Vec::new());
-    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+fn no_released_interface_is_removed() {
+    let (mut current, mut gone) = (current_interfaces(), Vec::new());
+    for commit in [
+        FORMAT_1_COMMIT,
+        FORMAT_2_COMMIT,
+        FORMAT_3_COMMIT,
+        FORMAT_4_COMMIT,
+        FORMAT_5_COMMIT,
+        FORMAT_6_COMMIT,
+    ] {
         let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
         assert!(list.lines().count() > 100);
         gone.extend(
-            list.lines().filter(|line| !present.has(line)).map(|line| format!("{commit}: {line}")),
+            list.lines().filter(|line| !current.has(line)).map(|line| format!("{commit}: {line}")),
         );
     }
     assert!(gone.is_empty(), "programs may rely on these, so they must stay:\n{}", gone.join("\n"));
 }
 
 #[test]
-fn something_of_each_kind_that_is_gone_is_noticed() {
-    let mut present = present();
+fn missing_interface_of_each_kind_is_detected() {
+    let mut current = current_interfaces();
     for line in [
         "command baton rollout undo",
         "option baton deploy --fast",
@@ -134,6 +144,6 @@ fn something_of_each_kind_that_is_gone_is_noticed() {
         "value Strategy=random",
         "metric baton_colours",
     ] {
-        assert!(!present.has(line), "{line}");
+        assert!(!current.has(line), "{line}");
     }
 }

@@ -39,25 +39,28 @@ const HEADS: [&str; 4] = [
     "listen shop from base\n bind 127.0.0.3:PORT\n default-server inter 5s\n",
 ];
 
-struct Running(Child);
+struct HaproxyProcess(Child);
 
-impl Drop for Running {
+impl Drop for HaproxyProcess {
     fn drop(&mut self) {
         let _ = (self.0.kill(), self.0.wait());
     }
 }
 
 /// Returns the backend, name and address of each server that asks an agent, and the agent's port.
-fn agents_of(socket: &Path, haproxy: &mut Running) -> Vec<String> {
+fn agents_of(socket: &Path, haproxy: &mut HaproxyProcess) -> Vec<String> {
     let mut stream = wait("HAProxy answers", || {
         assert_eq!(haproxy.0.try_wait().unwrap(), None, "HAProxy refuses the file");
         UnixStream::connect(socket).ok()
     });
-    let mut answer = String::new();
+    let mut response = String::new();
     stream.write_all(b"show servers state\n").unwrap();
-    stream.read_to_string(&mut answer).unwrap();
+    stream.read_to_string(&mut response).unwrap();
     let rows = Vec::from_iter(
-        answer.lines().skip(1).map(|line| Vec::from_iter(line.trim_start_matches("# ").split(' '))),
+        response
+            .lines()
+            .skip(1)
+            .map(|line| Vec::from_iter(line.trim_start_matches("# ").split(' '))),
     );
     let field = |row: &[&str], name| {
         (*row.get(rows[0].iter().position(|it| *it == name).unwrap()).unwrap_or(&"0")).to_owned()
@@ -115,7 +118,7 @@ proptest! {
         let edited = edit.apply_to(&before).unwrap();
         let after = restore_line_endings(&before, &edited.text);
         prop_assert_eq!(edit.apply_to(&after).unwrap().text, edited.text);
-        let others = |text: &str| Vec::from_iter(text.split_inclusive('\n').filter(|it| !it.contains("server ") || it.contains("server x")).map(text_file::encode));
+        let others = |text: &str| Vec::from_iter(text.split_inclusive('\n').filter(|line| !line.contains("server ") || line.contains("server x")).map(text_file::encode));
         prop_assert_eq!(others(&after), others(&before));
         prop_assert_eq!(after.matches('\r').count(), before.matches('\r').count());
         prop_assert_eq!(diff(&before, &after).lines().count(), if has_second { 6 } else { 4 });
@@ -124,7 +127,7 @@ proptest! {
         std::fs::write(&own, text_file::encode(&after)).unwrap();
         let mut command = Command::new(program);
         command.env("FROM_UNIT", port.to_string()).args(["-db", "-f"]).arg(first).arg("-f").arg(own);
-        let mut haproxy = Running(command.spawn().unwrap());
+        let mut haproxy = HaproxyProcess(command.spawn().unwrap());
         let row = |backend: &str, at: usize| format!("{backend} web{} {} {}", at + 1, hosts[at], node(at).agent_port.unwrap());
         let wanted = Vec::from_iter([row("shop", 0), row("shop", 1)].into_iter().chain(has_second.then(|| row("api", 1))));
         prop_assert_eq!(agents_of(&socket, &mut haproxy), wanted, "{}", after);

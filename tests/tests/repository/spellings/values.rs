@@ -22,7 +22,7 @@ fn in_case(text: &str, case: u8) -> String {
 }
 
 /// Writes a file with a byte order mark, CRLF, empty lines and a comment in Latin-1, each if its switch is on.
-fn saved(text: &str, [mark, crlf, empty, comment]: [bool; 4]) -> Vec<u8> {
+fn encode_as_saved(text: &str, [mark, crlf, empty, comment]: [bool; 4]) -> Vec<u8> {
     let part = |is_on: bool, bytes: &'static [u8]| if is_on { bytes } else { b"" };
     let end =
         [part(comment, b" # Gr\xf6\xdfe"), part(crlf, b"\r"), b"\n", part(empty, b"\t\n")].concat();
@@ -70,7 +70,7 @@ proptest! {
         let (format, engine) = (in_case("json", case), in_case("docker", case));
         let text = format!("log_format = '{format}'\n[groups.web]\nvars = {{ port = {} }}\n[groups.web.container]\nengine = '{engine}'\n", written[form]);
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, saved(&text, switches)).unwrap();
+        std::fs::write(&file, encode_as_saved(&text, switches)).unwrap();
         let config = Config::load(Some(file.path()), |_| None, |_| None).unwrap();
         let group = config.groups.values().next().unwrap();
         prop_assert_eq!(&group.vars["port"], &port.to_string());
@@ -83,7 +83,7 @@ proptest! {
             format!("[run]\ncommand = ['web']\nenv = {{ PORT = {value} }}\nstop_signal = {signal}\n[ready]\ntcp = '{address}'\n")
         };
         let directory = tempfile::tempdir().unwrap();
-        std::fs::write(directory.path().join("baton.toml"), saved(&text(&port.to_string(), signal, &format!("{host}{port}")), switches)).unwrap();
+        std::fs::write(directory.path().join("baton.toml"), encode_as_saved(&text(&port.to_string(), signal, &format!("{host}{port}")), switches)).unwrap();
         let typed = baton_files::runnable::read_service_file(directory.path()).unwrap().unwrap();
         let clean = text(&format!("'{port}'"), "'TERM'", &format!("127.0.0.1:{port}"));
         prop_assert_eq!(service::parse(&typed).unwrap(), service::parse(&clean).unwrap());
@@ -94,12 +94,12 @@ proptest! {
 fn a_port_that_is_too_large_is_refused_at_the_start() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "[groups.web]\nvars = { port = 80000 }\n").unwrap();
-    let why = Config::load(Some(file.path()), |_| None, |_| None).unwrap_err().to_string();
-    assert!(why.contains(":2: groups.web.vars.port: 80000 is not a port"), "{why}");
+    let message = Config::load(Some(file.path()), |_| None, |_| None).unwrap_err().to_string();
+    assert!(message.contains(":2: groups.web.vars.port: 80000 is not a port"), "{message}");
 }
 
 #[test]
-fn choices_and_bare_ports_of_baton_toml_mean_the_same_and_an_octal_variable_is_refused() {
+fn baton_toml_accepts_any_case_and_bare_ports_but_no_octal_variable() {
     let file = |[port, listen, fail, after]: [&str; 4]| {
         let task = format!("[[task]]\nname = 'a'\ncommand = ['a']\nwhen = '{after}'\n");
         service::parse(&format!("[run]\ncommand = ['a']\n[ready]\ntcp = {port}\n[drain]\nlisten = {listen}\non_timeout = '{fail}'\n{task}")).unwrap()

@@ -1,11 +1,11 @@
 //! Adopted services: what other programs see at their directory, and units that restart together.
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
 use super::{allow_quick_restarts, deploy};
 
 /// Starts a server on which `shop.service` serves the files of `/srv/shop` at port 8000.
-fn shop(settings: &str) -> Option<Lab> {
+fn start_shop(settings: &str) -> Option<Lab> {
     let lab = Lab::start(["web1"])?;
     lab.install_baton();
     lab.form_mesh();
@@ -16,21 +16,21 @@ fn shop(settings: &str) -> Option<Lab> {
     Some(lab)
 }
 
-fn put_unit(server: &Server, name: &str, lines: &str) {
+fn put_unit(server: &LabServer, name: &str, lines: &str) {
     let text = format!(
         "[Install]\nWantedBy=multi-user.target\n[Service]\nWorkingDirectory=/srv/shop\n{lines}\n"
     );
     server.put_file(&format!("/etc/systemd/system/{name}.service"), text);
 }
 
-fn restart_daemon(server: &Server) {
+fn restart_daemon(server: &LabServer) {
     server.output("systemctl reset-failed baton; systemctl restart baton");
     server.wait_for("baton rollout show -g web | grep available");
 }
 
 #[test]
-fn the_server_sees_the_release_of_an_adopted_service_and_gets_its_files_back() {
-    let Some(lab) = shop("User=shop\nEnvironmentFile=/srv/shop/settings") else { return };
+fn adopted_directory_shows_the_release_and_unadopt_restores_its_files() {
+    let Some(lab) = start_shop("User=shop\nEnvironmentFile=/srv/shop/settings") else { return };
     let web = &lab["web1"];
     for file in ["dropped", "public/dropped", "public/logo", "public/uploads/cat", "settings"] {
         web.put_file(&format!("/srv/shop/{file}"), "old");
@@ -40,9 +40,9 @@ fn the_server_sees_the_release_of_an_adopted_service_and_gets_its_files_back() {
     web.output("systemctl enable --now shop");
     web.wait_for("curl -sf localhost:8000");
     let logo = || web.output("stat -c '%i %U %a %Y' /srv/shop/public/logo");
-    let (before, said) =
+    let (before, output) =
         (logo(), web.output("baton adopt shop.service -g web --persist public/uploads"));
-    assert!(said.contains("stay on the server: public/uploads, settings"), "{said}");
+    assert!(output.contains("stay on the server: public/uploads, settings"), "{output}");
     restart_daemon(web);
     assert_eq!(
         web.output("find /srv -type l -o -name '*.baton'"),
@@ -55,8 +55,8 @@ fn the_server_sees_the_release_of_an_adopted_service_and_gets_its_files_back() {
     };
     deploy(web, "v1", 0);
     assert_eq!(seen(), "v1oldold");
-    let said = deploy(web, "v2", 0);
-    assert!(!said.contains("since the adoption"), "{said}");
+    let output = deploy(web, "v2", 0);
+    assert!(!output.contains("since the adoption"), "{output}");
     web.output("sudo -u shop sh -c 'printf new >/srv/shop/public/uploads/cat'");
     assert_eq!(seen(), "v2oldnew");
     assert_eq!(web.output("curl -sf localhost:8000/{VERSION,public/uploads/cat}"), "v2new");
@@ -78,7 +78,7 @@ fn the_server_sees_the_release_of_an_adopted_service_and_gets_its_files_back() {
 
 #[test]
 fn an_adoption_without_show_release_leaves_its_directory_alone() {
-    let Some(lab) = shop("") else { return };
+    let Some(lab) = start_shop("") else { return };
     let web = &lab["web1"];
     web.output("systemctl start shop");
     web.wait_for("curl -sf localhost:8000");
@@ -88,10 +88,11 @@ fn an_adoption_without_show_release_leaves_its_directory_alone() {
     assert_eq!(web.output("curl -sf localhost:8000/VERSION && cat /srv/shop/VERSION"), "v1v0");
 
     web.output("echo 'show_releas = true' >>/etc/baton/node.toml; systemctl stop baton");
-    let said = web.shell("baton status").stderr;
+    let output = web.shell("baton status").stderr;
     assert!(
-        said.contains("none can start with this configuration") && said.contains("show_release"),
-        "{said}"
+        output.contains("none can start with this configuration")
+            && output.contains("show_release"),
+        "{output}"
     );
     web.output("sed -i s/show_releas/show_release/ /etc/baton/node.toml");
     restart_daemon(web);
@@ -100,8 +101,8 @@ fn an_adoption_without_show_release_leaves_its_directory_alone() {
 }
 
 #[test]
-fn units_restart_together_while_drained_and_one_that_leaves_loses_its_drop_in() {
-    let Some(lab) = shop("") else { return };
+fn units_restart_together_while_drained_and_a_removed_unit_loses_its_drop_in() {
+    let Some(lab) = start_shop("") else { return };
     let web = &lab["web1"];
     // The second unit starts slowly. The release `bad` makes it write into its directory, and fail.
     let chat = "ExecStartPre=sleep 3\nExecStartPre=sh -c '! grep bad VERSION || touch cache'\n\
@@ -123,10 +124,10 @@ fn units_restart_together_while_drained_and_one_that_leaves_loses_its_drop_in() 
     };
     assert_eq!(versions(), "v1v1");
 
-    let said = deploy(web, "bad", 3);
+    let output = deploy(web, "bad", 3);
     assert!(
-        said.contains("chat.service, which restarts together") && said.contains("`persist`"),
-        "{said}"
+        output.contains("chat.service, which restarts together") && output.contains("`persist`"),
+        "{output}"
     );
     assert_eq!(versions(), "v1v1");
 
@@ -137,16 +138,16 @@ fn units_restart_together_while_drained_and_one_that_leaves_loses_its_drop_in() 
 }
 
 #[test]
-fn a_release_of_files_is_planned_without_a_restart_and_names_its_logs() {
-    let Some(lab) = super::mesh_of(&["web1"], "directory = '/srv/site'\n") else { return };
+fn files_release_needs_no_restart_and_logs_points_to_the_nginx_log() {
+    let Some(lab) = super::start_mesh(&["web1"], "directory = '/srv/site'\n") else { return };
     let web = &lab["web1"];
     allow_quick_restarts(web);
     web.put_file("/root/build/baton.toml", "service = 'site'\n[files]\n");
     deploy(web, "v1", 0);
-    for said in [web.output("baton plan ./build -g web 2>&1"), deploy(web, "v2", 0)] {
+    for output in [web.output("baton plan ./build -g web 2>&1"), deploy(web, "v2", 0)] {
         assert!(
-            said.contains("switches the files on web1") && said.contains("no [ready]"),
-            "{said}"
+            output.contains("switches the files on web1") && output.contains("no [ready]"),
+            "{output}"
         );
     }
     web.output("baton logs -g web 2>&1 | grep /var/log/nginx/error.log");

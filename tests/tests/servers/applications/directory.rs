@@ -2,7 +2,7 @@
 
 use baton_tests::lab::Lab;
 
-use super::{allow_quick_restarts, deploy, mesh_of};
+use super::{allow_quick_restarts, deploy, start_mesh};
 
 /// Service that counts its requests in a SQLite database, and writes into its home directory. It refuses other names than its own.
 const SHOP: &str = r#"
@@ -21,7 +21,7 @@ server.socket = tls.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 "#;
 
-const PROCESS: &str = r#"
+const PROCESS_RELEASE: &str = r#"
 service = "shop"
 exclude = ["*.sqlite3", "tests/"]
 [run]
@@ -32,7 +32,7 @@ host = "shop.example"
 deadline = "15s"
 "#;
 
-const FILES: &str = r#"
+const FILES_RELEASE: &str = r#"
 service = "shop"
 exclude = ["*.sqlite3", "tests/"]
 [files]
@@ -45,23 +45,23 @@ command = ["sh", "-c", "cat VERSION >>storage/tasks"]
 "#;
 
 #[test]
-fn the_server_sees_the_release_in_service_and_keeps_its_own_files() {
-    let place = "directory = '/srv/shop'\npersist = ['storage', 'db.sqlite3']\n";
+fn directory_shows_the_current_release_and_keeps_persistent_files() {
+    let settings = "directory = '/srv/shop'\npersist = ['storage', 'db.sqlite3']\n";
     let staging = "[groups.staging]\nvars = { port = '8001' }\ndirectory = '/srv/shop/storage/staging'\npersist = ['files']\n";
-    let Some(lab) = mesh_of(&["web1"], place) else { return };
+    let Some(lab) = start_mesh(&["web1"], settings) else { return };
     let web = &lab["web1"];
     allow_quick_restarts(web);
     let files = [
         ("shop.py", SHOP),
-        ("baton.toml", PROCESS),
+        ("baton.toml", PROCESS_RELEASE),
         ("db.sqlite3", "no database"),
         ("tests/a", ""),
         ("storage/views/terms", "terms"),
     ];
     files.iter().for_each(|(path, text)| web.put_file(&format!("/root/build/{path}"), text));
     web.output("openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -keyout - >build/tls.pem");
-    let said = deploy(web, "v1", 0);
-    assert!(said.contains("left out: db.sqlite3, tests/"), "{said}");
+    let output = deploy(web, "v1", 0);
+    assert!(output.contains("left out: db.sqlite3, tests/"), "{output}");
     let seen = || {
         web.output(
             "cd /srv/shop && ! test -e baton.toml -o -e tests && cat VERSION storage/views/terms",
@@ -71,15 +71,15 @@ fn the_server_sees_the_release_in_service_and_keeps_its_own_files() {
 
     web.put_file("/root/build/storage/new", "");
     web.put_file("/root/build/storage/views/terms", "other terms");
-    let said = deploy(web, "v2", 0);
-    assert!(said.contains("has changed: storage/new, storage/views/terms."), "{said}");
+    let output = deploy(web, "v2", 0);
+    assert!(output.contains("has changed: storage/new, storage/views/terms."), "{output}");
     assert!(
-        said.contains("hides these files of the release, which this server lacks: storage/new."),
-        "{said}"
+        output.contains("hides these files of the release, which this server lacks: storage/new."),
+        "{output}"
     );
     assert_eq!(seen(), "v2terms");
 
-    web.put_file("/root/build/baton.toml", FILES);
+    web.put_file("/root/build/baton.toml", FILES_RELEASE);
     deploy(web, "v3", 0);
     web.output("! pgrep -f 'shop[.]py' && ! test -e /etc/systemd/system/baton-web.service");
     deploy(web, "bad", 3);
@@ -109,15 +109,15 @@ fn the_server_sees_the_release_in_service_and_keeps_its_own_files() {
     web.put_file("/root/staging", staging);
     web.output("cat staging >>/etc/baton/node.toml && systemctl restart baton");
     web.wait_for("baton plan v2 -g staging");
-    let refused = web.shell("baton deploy v2 -g staging --timeout 15s");
+    let rejected = web.shell("baton deploy v2 -g staging --timeout 15s");
     assert!(
-        refused.code != 0 && refused.stdout.contains("`persist` of the group web"),
-        "{refused:?}"
+        rejected.code != 0 && rejected.stdout.contains("`persist` of the group web"),
+        "{rejected:?}"
     );
 }
 
 #[test]
-fn a_service_in_the_layout_of_capistrano_is_adopted_and_deployed() {
+fn service_with_capistrano_layout_is_adopted_and_deployed() {
     let Some(lab) = Lab::start(["web1"]) else { return };
     let web = &lab["web1"];
     lab.install_baton();
@@ -131,15 +131,15 @@ fn a_service_in_the_layout_of_capistrano_is_adopted_and_deployed() {
     web.output("systemctl start shop");
     web.wait_for("curl -sf localhost:8000");
     allow_quick_restarts(web);
-    let said = web.output("baton adopt shop.service -g web");
-    assert!(said.contains("paths that stay on the server: public/system"), "{said}");
+    let output = web.output("baton adopt shop.service -g web");
+    assert!(output.contains("paths that stay on the server: public/system"), "{output}");
     deploy(web, "v1", 0);
     assert_eq!(web.output("curl -sf localhost:8000/{VERSION,public/system/cat}"), "v1cat");
 }
 
 #[test]
-fn a_server_copies_the_release_while_the_one_before_it_proves_itself() {
-    let Some(lab) = mesh_of(&["web1", "web2"], "directory = '/srv/shop'\n") else { return };
+fn next_server_copies_the_release_while_the_previous_waits_for_min_healthy() {
+    let Some(lab) = start_mesh(&["web1", "web2"], "directory = '/srv/shop'\n") else { return };
     let first = &lab["web1"];
     first.put_file("/root/build/baton.toml", "service = 'shop'\n[files]\n");
     deploy(first, "v1", 0);

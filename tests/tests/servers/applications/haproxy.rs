@@ -1,9 +1,9 @@
 //! `baton lb haproxy --apply` with Debian's HAProxy and its unit.
 
-use baton_tests::client::Client;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::LoadClient;
+use baton_tests::lab::{Lab, LabServer};
 
-use super::{deploy, mesh_of};
+use super::{deploy, start_mesh};
 
 const CONFIG: &str = "/etc/haproxy/haproxy.cfg";
 const APPLY: &str = "baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg";
@@ -33,7 +33,7 @@ http = "http://127.0.0.1:${port}/"
 "#;
 
 /// Service that takes some seconds to start.
-const SLOW: &str = r#"
+const SLOW_SERVICE: &str = r#"
 import http.server, sys, time
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -45,7 +45,7 @@ http.server.ThreadingHTTPServer(("", int(sys.argv[1])), Handler).serve_forever()
 "#;
 
 /// Configuration that does not descend from Debian's: no stats socket, a mode only in the frontend, and a check in `defaults`.
-const OWN: &str = "global
+const CUSTOM_CONFIG: &str = "global
     zero-warning
 defaults
     option httpchk GET /of-another-service
@@ -60,7 +60,7 @@ frontend public
 
 /// Asserts that HAProxy has both servers in use, and that they answer.
 #[track_caller]
-fn assert_up(balancer: &Server, path: &str) {
+fn assert_up(balancer: &LabServer, path: &str) {
     let page =
         format!("curl --silent --fail --header 'Host: shop.example' 'http://lb1/{path}?[1-4]'");
     balancer.output(&page);
@@ -68,14 +68,14 @@ fn assert_up(balancer: &Server, path: &str) {
 }
 
 #[test]
-fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+fn apply_keeps_django_up_and_reverts_a_check_that_takes_it_down() {
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
     web1.output(DJANGO);
     web1.put_file("/root/build/baton.toml", DJANGO_RELEASE);
     deploy(web1, "v1", 0);
     lab.start_balancer();
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
     // Longer than three checks take.
     balancer.output("sleep 4");
     assert_up(balancer, "");
@@ -94,16 +94,19 @@ fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() 
     assert_eq!(served.failed, 0, "{served:?}");
 
     let before = balancer.output(&format!("cat {CONFIG}"));
-    let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;
-    eprintln!("{why}");
-    assert!(why.contains("wrong status 400") && why.contains("is restored and loaded"), "{why}");
+    let stderr = balancer.shell(&format!("{APPLY} --httpchk /healthz")).assert_code(2).stderr;
+    eprintln!("{stderr}");
+    assert!(
+        stderr.contains("wrong status 400") && stderr.contains("is restored and loaded"),
+        "{stderr}"
+    );
     assert_eq!(balancer.output(&format!("cat {CONFIG}")), before);
     assert_up(balancer, "");
 
     // The running HAProxy has a backend that the file no longer has, so the old file cannot be loaded.
     balancer.output(&format!("sed -i '/# baton: begin/,/# baton: end/d' {CONFIG}"));
-    let why = balancer.shell(&format!("{APPLY} --httpchk /healthz")).code(2).stderr;
-    assert!(why.contains("is written without --httpchk and loaded"), "{why}");
+    let stderr = balancer.shell(&format!("{APPLY} --httpchk /healthz")).assert_code(2).stderr;
+    assert!(stderr.contains("is written without --httpchk and loaded"), "{stderr}");
     assert_up(balancer, "");
 
     // A frontend names the group, and another backend has its servers.
@@ -119,25 +122,25 @@ fn django_stays_up_through_apply_and_a_check_that_takes_it_down_is_taken_back() 
 }
 
 #[test]
-fn apply_follows_the_haproxy_that_the_server_has() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+fn apply_adapts_to_a_custom_haproxy_setup() {
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
     web1.put_file("/root/build/baton.toml", FILES_RELEASE);
     web1.wait_for("baton group set web --min-healthy 1s");
     deploy(web1, "v1", 0);
-    refuses_what_would_not_work(balancer);
-    leaves_a_stopped_haproxy_alone(balancer);
+    check_unusable_configs_are_rejected(balancer);
+    check_stopped_haproxy_is_not_started(balancer);
     assert_up(balancer, "VERSION");
-    warns_of_an_unreachable_agent(&lab);
-    warns_of_the_reboot(&lab);
+    check_unreachable_agent_warning(&lab);
+    check_only_balancer_reboot_warning(&lab);
     assert_up(balancer, "VERSION");
 }
 
 #[test]
 fn no_request_fails_through_a_second_backend_of_the_same_servers() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
-    web1.put_file("/root/build/slow.py", SLOW);
+    web1.put_file("/root/build/slow.py", SLOW_SERVICE);
     web1.put_file(
         "/root/build/baton.toml",
         FILES_RELEASE.replace(r#""-m", "http.server""#, r#""slow.py""#),
@@ -158,45 +161,47 @@ fn no_request_fails_through_a_second_backend_of_the_same_servers() {
     );
     balancer.output(&format!("cp /srv/haproxy.cfg before && ln -sf /srv/haproxy.cfg {CONFIG} && systemctl restart haproxy"));
     let shown = balancer.output(DIFF);
-    let said = balancer.output(APPLY);
+    let output = balancer.output(APPLY);
     assert!(
-        said.contains("backend api has the same servers") && said.contains("has level user"),
-        "{said}"
+        output.contains("backend api has the same servers") && output.contains("has level user"),
+        "{output}"
     );
     let changed = "diff -a before /srv/haproxy.cfg | sed -n 's/\\r$//; s/^< /-/p; s/^> /+/p'";
     assert_eq!(balancer.output(&format!("test -L {CONFIG} && {changed}")), shown);
     assert_eq!(balancer.output(DIFF), "");
 
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
     web1.output("baton restart -g web");
     let served = client.finish_after(100);
     assert_eq!(served.failed, 0, "{served:?}");
 }
 
-fn refuses_what_would_not_work(balancer: &Server) {
+fn check_unusable_configs_are_rejected(balancer: &LabServer) {
     let other = "/etc/haproxy/conf.d/web.cfg";
     balancer
         .put_file("/etc/default/haproxy", "EXTRAOPTS=\"-f /etc/haproxy/conf.d\"\nPUBLIC_PORT=80\n");
     balancer.put_file(other, "backend web # ours\n    mode http\n");
-    let refused = |config: &str, words: &str| {
+    let rejected = |config: &str, expected: &str| {
         balancer.put_file(CONFIG, config);
-        let why = balancer.shell(APPLY).code(2).stderr;
-        assert!(why.contains(words), "{why}");
+        let stderr = balancer.shell(APPLY).assert_code(2).stderr;
+        assert!(stderr.contains(expected), "{stderr}");
         assert_eq!(balancer.shell(&format!("cat {CONFIG}")).stdout, config);
     };
-    refused(OWN, "has no stats socket");
-    refused(
-        &OWN.replace("global", "global\n    stats socket /var/run/shop.sock level admin"),
+    rejected(CUSTOM_CONFIG, "has no stats socket");
+    rejected(
+        &CUSTOM_CONFIG.replace("global", "global\n    stats socket /var/run/shop.sock level admin"),
         other,
     );
     balancer.output(&format!("rm {other}"));
 }
 
-fn leaves_a_stopped_haproxy_alone(balancer: &Server) {
+fn check_stopped_haproxy_is_not_started(balancer: &LabServer) {
     for _ in 0..2 {
-        let why = balancer.shell(APPLY).code(1).stderr;
-        assert!(why.contains("Start or reload HAProxy yourself"), "{why}");
-        balancer.shell("systemctl is-active haproxy || grep balancer /etc/baton/node.toml").code(1);
+        let stderr = balancer.shell(APPLY).assert_code(1).stderr;
+        assert!(stderr.contains("Start or reload HAProxy yourself"), "{stderr}");
+        balancer
+            .shell("systemctl is-active haproxy || grep balancer /etc/baton/node.toml")
+            .assert_code(1);
     }
     balancer.output("systemctl enable --now haproxy");
     assert!(balancer.output(APPLY).contains("baton reads this HAProxy"));
@@ -204,18 +209,21 @@ fn leaves_a_stopped_haproxy_alone(balancer: &Server) {
 }
 
 /// Adds the lines for canaries while a firewall hides an agent.
-fn warns_of_an_unreachable_agent(lab: &Lab) {
+fn check_unreachable_agent_warning(lab: &Lab) {
     let firewall = "table inet test { chain input { type filter hook input priority 0; tcp dport 7401 reject with tcp reset; }; }";
     lab["web2"].output(&format!("echo '{firewall}' | nft -f -"));
     lab["web1"].output("baton group set web --strategy canary --stages 5,100 --soak 1m");
     lab["lb1"].wait_for("baton lb haproxy -g web | grep server-state-file");
-    let said = lab["lb1"].output(APPLY);
-    assert!(said.contains("and loaded\nwarning: HAProxy cannot reach the agent of web2"), "{said}");
+    let output = lab["lb1"].output(APPLY);
+    assert!(
+        output.contains("and loaded\nwarning: HAProxy cannot reach the agent of web2"),
+        "{output}"
+    );
     lab["web2"].output("nft delete table inet test");
 }
 
 /// The only balancer reboots after a warning. HAProxy comes back with `zero-warning`, also before the daemon.
-fn warns_of_the_reboot(lab: &Lab) {
+fn check_only_balancer_reboot_warning(lab: &Lab) {
     let (balancer, outage) = (&lab["lb1"], "lb1 is the only load balancer of web");
     let timer = include_str!("../../../../packaging/baton-reboot.timer");
     balancer.put_file("/etc/systemd/system/baton-reboot.timer", timer);
@@ -226,14 +234,14 @@ fn warns_of_the_reboot(lab: &Lab) {
     let at_terminal = "script --quiet --return --command 'baton guard --reboot' /dev/null";
     let asked = balancer.shell(&format!("echo | {at_terminal}"));
     assert!(asked.stdout.contains(outage) && asked.stdout.contains("[y/N]"), "{asked:?}");
-    asked.code(2);
+    asked.assert_code(2);
     let reboot_by = |command: &str| {
-        let (boot, said) = (balancer.boot(), balancer.shell(command).stderr);
-        baton_tests::mesh::wait(&format!("it boots after: {said}"), || {
-            balancer.boot().filter(|new| Some(*new) != boot)
+        let (boot, output) = (balancer.boot_id(), balancer.shell(command).stderr);
+        baton_tests::mesh::wait(&format!("it boots after: {output}"), || {
+            balancer.boot_id().filter(|new| Some(*new) != boot)
         });
         balancer.power_on();
-        said
+        output
     };
     // Ansible gives its commands a terminal at which nobody answers.
     reboot_by(&format!("systemd-run sh -c \"sleep 50 | {at_terminal}\""));

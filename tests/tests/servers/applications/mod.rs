@@ -3,17 +3,17 @@
 mod adopted;
 mod directory;
 mod haproxy;
-mod own_files;
+mod local_files;
 mod secrets;
 mod stopping;
 mod streams;
 mod users_files;
 mod variables;
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
 /// Starts servers and forms their mesh. All but `lb1` are in the group `web`, with these further settings.
-fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
+fn start_mesh(names: &[&str], settings: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
     for server in lab.servers().iter().filter(|server| server.name != "lb1") {
@@ -25,14 +25,14 @@ fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
 }
 
 /// Lets the only server of a group restart, without a long proof.
-fn allow_quick_restarts(server: &Server) {
+fn allow_quick_restarts(server: &LabServer) {
     server.wait_for("baton group set web --allow-downtime --min-healthy 1s");
 }
 
 /// Deploys `/root/build`, with the version in a file, and returns all output. The command must end with this exit code.
 #[track_caller]
-fn deploy(server: &Server, version: &str, code: i32) -> String {
+fn deploy(server: &LabServer, version: &str, code: i32) -> String {
     server.put_file("/root/build/VERSION", version);
     let command = format!("baton deploy ./build -g web --version {version} --timeout 4m 2>&1");
-    server.shell(&command).code(code).stdout
+    server.shell(&command).assert_code(code).stdout
 }

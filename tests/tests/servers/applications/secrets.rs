@@ -1,6 +1,6 @@
 //! Reports of failures quote services, probes, hooks and tasks, but none of their secrets.
 
-use super::{allow_quick_restarts, deploy, mesh_of};
+use super::{allow_quick_restarts, deploy, start_mesh};
 
 const SETTINGS: &str = r#"
 env_file = "/etc/shop.env"
@@ -18,7 +18,7 @@ const LEAK: &str =
     "printf '%0190d %s %s ' 0 \"$STRIPE_KEY\" $LEASE; cat $CREDENTIALS_DIRECTORY/tls-key";
 
 /// Service that answers each request with an error that has the secrets.
-const ERRORS: &str = r#"
+const LEAKING_SERVICE: &str = r#"
 import http.server, subprocess
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -28,13 +28,13 @@ http.server.HTTPServer(("", 8000), Handler).serve_forever()
 
 #[test]
 fn no_report_quotes_a_secret() {
-    let Some(lab) = mesh_of(&["web1"], SETTINGS) else { return };
+    let Some(lab) = start_mesh(&["web1"], SETTINGS) else { return };
     let server = &lab["web1"];
     allow_quick_restarts(server);
     server.put_file("/etc/shop.env", VARIABLES);
     server.put_file("/etc/shop.key", "-----BEGIN KEY-----\ns3cr3t-line-of-a-key\n");
     server.put_file("/root/build/leak", LEAK);
-    server.put_file("/root/build/errors.py", ERRORS);
+    server.put_file("/root/build/errors.py", LEAKING_SERVICE);
     let fails = |version: &str, script: &str, more: &str, code: i32, expected: &[&str]| {
         // Only the release that never gets ready must wait for its deadline.
         let deadline = if version == "probe" { "10s" } else { "60s" };
@@ -44,9 +44,9 @@ fn no_report_quotes_a_secret() {
         let text =
             format!("service = 'shop'\n[run]\ncommand = ['sh', '-c', '{script}']\n{ready}\n{more}");
         server.put_file("/root/build/baton.toml", text);
-        let said = deploy(server, version, code);
-        assert!(!said.contains("s3cr3"), "{said}");
-        assert!(expected.iter().all(|words| said.contains(words)), "{said}");
+        let output = deploy(server, version, code);
+        assert!(!output.contains("s3cr3"), "{output}");
+        assert!(expected.iter().all(|part| output.contains(part)), "{output}");
     };
     let (good, all) =
         ("exec python3 -m http.server 8000", ["${STRIPE_KEY} ${LEASE}", "${tls-key}"]);
@@ -64,7 +64,7 @@ fn no_report_quotes_a_secret() {
                       curl --silent localhost:7403/ localhost:7403/groups/web; cat /var/lib/baton/events/*";
     let shown = server.shell(everything).stdout;
     assert!(shown.contains("${STRIPE_KEY}") && !shown.contains("s3cr3"), "{shown}");
-    server.shell("grep -c s3cr3 /var/lib/baton/state.redb").code(1);
+    server.shell("grep -c s3cr3 /var/lib/baton/state.redb").assert_code(1);
     assert!(server.output("baton logs -g web --lines 300").contains("s3cr3t stripe"));
 
     // What the command has printed is not kept for a service that is stopped.

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{allow_quick_restarts, deploy, mesh_of};
+use super::{allow_quick_restarts, deploy, start_mesh};
 
 const CELERY_RELEASE: &str = r#"
 service = "shop"
@@ -30,7 +30,7 @@ def report():
 
 #[test]
 fn celery_jobs_finish_during_a_deployment() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
     balancer.output("systemd-run --unit=queue redis-server --protected-mode no --save ''");
     web1.put_file("/root/build/baton.toml", CELERY_RELEASE);
@@ -42,8 +42,8 @@ fn celery_jobs_finish_during_a_deployment() {
     balancer.wait_for("[ $(redis-cli get started-v1) -ge 2 ]");
     deploy(web1, "v2", 0);
     balancer.wait_for("[ $(redis-cli get started-v2) -ge 1 ]");
-    let [started, finished] =
-        ["started", "finished"].map(|it| balancer.output(&format!("redis-cli get {it}-v1")));
+    let [started, finished] = ["started", "finished"]
+        .map(|counter| balancer.output(&format!("redis-cli get {counter}-v1")));
     eprintln!("the old release has started {started} jobs, and finished {finished}");
     assert_eq!(started, finished);
 }
@@ -65,9 +65,9 @@ record("finished")
 "#;
 
 /// Deploys a service and a worker that need this many seconds to end. `wrapper` stands for their command as `CMD`.
-fn deploy_with(server: &Server, version: &str, seconds: u32, wrapper: &str, stop: &str) {
-    let command = |words: &str| {
-        let script = wrapper.replace("CMD", &format!("python3 process.py {words}"));
+fn deploy_with(server: &LabServer, version: &str, seconds: u32, wrapper: &str, stop: &str) {
+    let command = |args: &str| {
+        let script = wrapper.replace("CMD", &format!("python3 process.py {args}"));
         format!("command = ['sh', '-c', '{script}']\n{stop}\n")
     };
     let (web, worker) =
@@ -80,7 +80,7 @@ fn deploy_with(server: &Server, version: &str, seconds: u32, wrapper: &str, stop
 }
 
 #[track_caller]
-fn assert_events(server: &Server, version: &str, expected: &[&str]) {
+fn assert_events(server: &LabServer, version: &str, expected: &[&str]) {
     for name in ["web", "worker"] {
         let events =
             server.output(&format!("sed -n 's/^{name} {version} //p' /var/log/shop/events"));
@@ -89,8 +89,8 @@ fn assert_events(server: &Server, version: &str, expected: &[&str]) {
 }
 
 #[test]
-fn each_process_gets_the_signal_and_the_time_of_its_own_release() {
-    let Some(lab) = mesh_of(&["web1"], "") else { return };
+fn each_process_gets_the_stop_signal_and_timeout_of_its_own_release() {
+    let Some(lab) = start_mesh(&["web1"], "") else { return };
     let server = &lab["web1"];
     allow_quick_restarts(server);
     server.output("install -d -m 777 /var/log/shop");
@@ -112,9 +112,13 @@ fn each_process_gets_the_signal_and_the_time_of_its_own_release() {
     for unit in ["baton-web", "baton-web:worker-jobs"] {
         server.wait_for(&format!("systemctl show --property=TimeoutStopUSec {unit} | grep =3s"));
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     server.output("systemctl stop baton-web baton-web:worker-jobs");
-    assert!(begun.elapsed() >= Duration::from_secs(3), "killed after {:?}", begun.elapsed());
+    assert!(
+        started_at.elapsed() >= Duration::from_secs(3),
+        "killed after {:?}",
+        started_at.elapsed()
+    );
     assert_events(server, "v4", &["started", "SIGTERM", "SIGTERM"]);
-    server.shell("pgrep --full 'process[.]py'").code(1);
+    server.shell("pgrep --full 'process[.]py'").assert_code(1);
 }

@@ -1,9 +1,9 @@
 //! A Node.js service whose clients keep WebSockets and an event stream open.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::command;
 
-use super::{deploy, mesh_of};
+use super::{deploy, start_mesh};
 
 const GUIDE: &str = include_str!("../../../steps/drains.txt");
 
@@ -59,8 +59,8 @@ events();
 "#;
 
 #[test]
-fn a_service_with_websockets_is_deployed_restarted_and_rolled_back_without_a_failed_request() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+fn websocket_service_deploys_restarts_and_rolls_back_without_a_failed_request() {
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, balancer) = (&lab["web1"], &lab["lb1"]);
     web1.put_file("/root/build/baton.toml", RELEASE);
     web1.put_file("/root/build/server.js", SERVER);
@@ -69,27 +69,29 @@ fn a_service_with_websockets_is_deployed_restarted_and_rolled_back_without_a_fai
     balancer.put_file("/root/clients.js", CLIENTS);
     balancer
         .output("systemd-run --unit=clients --property=RuntimeMaxSec=900 node /root/clients.js");
-    let all_hear = |version: &str| {
+    let wait_until_all_receive = |version: &str| {
         balancer.wait_for(&format!(
             "rm -f /tmp/heard/*; sleep 2; [ $(cat /tmp/heard/* | grep -c {version}) = 6 ]"
         ));
     };
-    all_hear("v1");
+    wait_until_all_receive("v1");
 
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
     web1.put_file("/root/build/VERSION", "v2");
     // The running release says how long a drain takes, so the first rollout still has the default.
     web1.put_file("/root/build/baton.toml", format!("{RELEASE}[drain]\ntimeout = '2s'\n"));
     web1.output("baton group set web --min-healthy 2s");
-    let said = command(GUIDE, "baton deploy").run(&lab).code(0).stdout;
-    for words in ["is draining: open connections get up to 30s", "still open after drain.timeout"] {
-        assert!(said.contains(words) && GUIDE.contains(words), "{said}");
+    let output = command(GUIDE, "baton deploy").run(&lab).assert_code(0).stdout;
+    for expected in
+        ["is draining: open connections get up to 30s", "still open after drain.timeout"]
+    {
+        assert!(output.contains(expected) && GUIDE.contains(expected), "{output}");
     }
-    all_hear("v2");
+    wait_until_all_receive("v2");
     eprintln!("{}", web1.output("baton restart -g web"));
-    all_hear("v2");
+    wait_until_all_receive("v2");
     eprintln!("{}", web1.output("baton rollback -g web"));
-    all_hear("v1");
+    wait_until_all_receive("v1");
     let served = client.finish_after(500);
     eprintln!("{served:?}");
     assert_eq!(served.failed, 0, "{served:?}");

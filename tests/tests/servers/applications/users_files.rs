@@ -1,12 +1,12 @@
 //! baton as root among the files of others: links, mounts, a full disk, and changes of `node.toml`.
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{allow_quick_restarts, deploy, mesh_of};
+use super::{allow_quick_restarts, deploy, start_mesh};
 
-const FILES: &str = "service = 'shop'\n[files]\n[ready]\ncommand = ['sh', '-c', '! grep bad VERSION']\ndeadline = '2s'\n";
+const FILES_RELEASE: &str = "service = 'shop'\n[files]\n[ready]\ncommand = ['sh', '-c', '! grep bad VERSION']\ndeadline = '2s'\n";
 
-const PROCESS: &str = r#"
+const PROCESS_RELEASE: &str = r#"
 service = "shop"
 [run]
 command = ["python3", "-m", "http.server", "${port}"]
@@ -45,16 +45,16 @@ const CHANGES: [&str; 20] = [
 ];
 
 /// Returns the keys of the table that has `second_port`.
-fn keys_of_a_group(schema: &serde_json::Value) -> Option<Vec<String>> {
+fn group_keys(schema: &serde_json::Value) -> Option<Vec<String>> {
     let fields = schema.as_object()?;
     match fields.contains_key("second_port") {
         true => Some(fields.keys().cloned().collect()),
-        false => fields.values().find_map(keys_of_a_group),
+        false => fields.values().find_map(group_keys),
     }
 }
 
 /// Restarts the daemon with these settings, and waits until it has looked at the service.
-fn configure(server: &Server, settings: &str) {
+fn configure(server: &LabServer, settings: &str) {
     let port = if settings.contains("vars") { "" } else { "vars = { port = '8000' }" };
     server.put_file("/etc/baton/node.toml", format!("[groups.web]\n{port}\n{settings}\n"));
     server.output("systemctl reset-failed baton && systemctl restart baton");
@@ -63,16 +63,18 @@ fn configure(server: &Server, settings: &str) {
 
 #[test]
 fn no_change_of_node_toml_restarts_a_service_without_a_permit() {
-    for key in keys_of_a_group(&serde_json::from_str(SCHEMA).unwrap()).unwrap() {
+    for key in group_keys(&serde_json::from_str(SCHEMA).unwrap()).unwrap() {
         assert!(
-            CHANGES.iter().any(|it| it.lines().any(|line| line.starts_with(&format!("{key} =")))),
+            CHANGES
+                .iter()
+                .any(|change| change.lines().any(|line| line.starts_with(&format!("{key} =")))),
             "{key}"
         );
     }
-    let Some(lab) = mesh_of(&["web1"], "") else { return };
+    let Some(lab) = start_mesh(&["web1"], "") else { return };
     let web = &lab["web1"];
     allow_quick_restarts(web);
-    web.put_file("/root/build/baton.toml", PROCESS);
+    web.put_file("/root/build/baton.toml", PROCESS_RELEASE);
     deploy(web, "v1", 0);
     let process = || {
         web.output("systemctl show --value --property MainPID baton-web && curl -sf localhost:8000/VERSION")
@@ -98,17 +100,17 @@ fn no_change_of_node_toml_restarts_a_service_without_a_permit() {
 }
 
 #[test]
-fn the_owner_of_a_site_cannot_lead_root_to_another_directory() {
+fn site_owner_cannot_redirect_root_with_a_symlink() {
     let settings =
         "directory = '/home/shop/site'\nuser = 'shop'\npersist = ['uploads', 'db.sqlite3']\n";
-    let Some(lab) = mesh_of(&["web1"], settings) else { return };
+    let Some(lab) = start_mesh(&["web1"], settings) else { return };
     let web = &lab["web1"];
     web.output("useradd --create-home shop && mkdir -p /srv/other /home/shop/site/photos && touch /home/shop/site/photos/cat.jpg");
     allow_quick_restarts(web);
-    web.put_file("/root/build/baton.toml", FILES);
-    let said = deploy(web, "v1", 0);
-    assert!(said.contains("will no longer be served: photos/cat.jpg"), "{said}");
-    assert!(said.contains("backups follow: they need /home/shop/site.baton-data"), "{said}");
+    web.put_file("/root/build/baton.toml", FILES_RELEASE);
+    let output = deploy(web, "v1", 0);
+    assert!(output.contains("will no longer be served: photos/cat.jpg"), "{output}");
+    assert!(output.contains("backups follow: they need /home/shop/site.baton-data"), "{output}");
 
     web.output(
         "chown root:www-data /home/shop/site && chmod 750 /home/shop/site && chmod 755 /home/shop",
@@ -125,19 +127,19 @@ fn the_owner_of_a_site_cannot_lead_root_to_another_directory() {
 #[test]
 fn a_service_with_a_database_cannot_choose_what_is_mounted_for_it() {
     let Some(lab) =
-        mesh_of(&["web1"], "directory = '/srv/shop'\npersist = ['media', 'db.sqlite3']\n")
+        start_mesh(&["web1"], "directory = '/srv/shop'\npersist = ['media', 'db.sqlite3']\n")
     else {
         return;
     };
     let web = &lab["web1"];
     web.output("install -d -m 700 /srv/closed && mkdir /srv/closed/inner && echo secret >/srv/closed/inner/key");
     allow_quick_restarts(web);
-    web.put_file("/root/build/baton.toml", PROCESS);
+    web.put_file("/root/build/baton.toml", PROCESS_RELEASE);
     deploy(web, "v1", 0);
     let write = "import sqlite3; sqlite3.connect('db.sqlite3').execute('create table visits (at)')";
     web.output(&format!("baton run -g web -- python3 -c \"{write}\""));
-    for place in ["/run/baton-data", "/srv/shop", "/srv/shop/db.sqlite3.d/.."] {
-        let swap = format!("cd {place} && mv media old && ln -s /srv/closed/inner media");
+    for path in ["/run/baton-data", "/srv/shop", "/srv/shop/db.sqlite3.d/.."] {
+        let swap = format!("cd {path} && mv media old && ln -s /srv/closed/inner media");
         assert_ne!(web.shell(&format!("baton run -g web -- sh -c '{swap}'")).code, 0);
     }
     web.output(
@@ -154,14 +156,14 @@ fn a_service_with_a_database_cannot_choose_what_is_mounted_for_it() {
 }
 
 #[test]
-fn a_full_disk_keeps_no_rollback_from_its_end_and_no_switch_hides_a_mount() {
-    let Some(lab) = mesh_of(&["web1"], "directory = '/srv/small/shop'\n") else { return };
+fn rollback_finishes_on_a_full_disk_and_no_switch_hides_a_mount() {
+    let Some(lab) = start_mesh(&["web1"], "directory = '/srv/small/shop'\n") else { return };
     let web = &lab["web1"];
     web.output(
         "mkdir -p /srv/small build/uploads && mount -t tmpfs -o size=20M,mode=755 small /srv/small",
     );
     allow_quick_restarts(web);
-    web.put_file("/root/build/baton.toml", FILES);
+    web.put_file("/root/build/baton.toml", FILES_RELEASE);
     let served = || web.output("cat /srv/small/shop/VERSION");
     for (version, megabytes, code) in [("v1", 8, 0), ("bad", 8, 3), ("large", 15, 3)] {
         web.output(&format!("head -c {megabytes}M /dev/urandom >build/video"));
@@ -174,7 +176,7 @@ fn a_full_disk_keeps_no_rollback_from_its_end_and_no_switch_hides_a_mount() {
     assert_eq!(served(), "v1");
 
     web.output("mkdir /srv/storage && touch /srv/storage/cat.jpg && mount --bind /srv/storage /srv/small/shop/uploads");
-    let said = deploy(web, "v3", 3);
-    assert!(said.contains("would hide what is mounted at /srv/small/shop/uploads"), "{said}");
+    let output = deploy(web, "v3", 3);
+    assert!(output.contains("would hide what is mounted at /srv/small/shop/uploads"), "{output}");
     web.output("test -e /srv/small/shop/uploads/cat.jpg");
 }

@@ -5,8 +5,8 @@ mod database;
 mod errors;
 mod guard;
 mod port;
+mod rollbacks;
 mod site;
 mod visit;
-mod way_back;
 
-use crate::shop::{EIGHT, FOUR, Shop, THREE, within};
+use crate::shop::{EIGHT_SERVERS, FOUR_SERVERS, Shop, THREE_SERVERS, wait_until};

@@ -3,7 +3,7 @@
 use baton_tests::lab::Lab;
 
 /// Release that binds its port only after the first probes.
-const SLOW: &str = r#"
+const SLOW_RELEASE: &str = r#"
 service = "shop"
 [run]
 command = ["sh", "-c", "sleep 4; exec python3 -m http.server ${port}"]
@@ -13,7 +13,7 @@ deadline = "15s"
 "#;
 
 #[test]
-fn a_release_is_not_done_while_another_program_answers_at_its_port() {
+fn rollout_does_not_finish_while_another_process_has_the_port() {
     let Some(lab) = Lab::start(["web1"]) else { return };
     let web = &lab["web1"];
     lab.install_baton();
@@ -24,16 +24,18 @@ fn a_release_is_not_done_while_another_program_answers_at_its_port() {
     let deploy = |version: &str, release: &str, code| {
         web.put_file("/root/build/baton.toml", release);
         web.put_file("/root/build/index.html", version);
-        web.shell(&format!("baton deploy ./build --version {version} 2>&1")).code(code).stdout
+        web.shell(&format!("baton deploy ./build --version {version} 2>&1"))
+            .assert_code(code)
+            .stdout
     };
-    let idle = SLOW.replace("exec python3 -m http.server ${port}", "exec sleep 600");
-    let said = deploy("v1", &idle, 4);
-    assert!(said.contains("port 8000 belongs to busybox (process"), "{said}");
-    assert!(said.contains("old.service"), "{said}");
+    let idle = SLOW_RELEASE.replace("exec python3 -m http.server ${port}", "exec sleep 600");
+    let output = deploy("v1", &idle, 4);
+    assert!(output.contains("port 8000 belongs to busybox (process"), "{output}");
+    assert!(output.contains("old.service"), "{output}");
 
     // The correction replaces the rollout that has never got ready.
     web.output("systemctl stop old");
-    deploy("v2", SLOW, 0);
+    deploy("v2", SLOW_RELEASE, 0);
     assert_eq!(web.output("curl -s localhost:8000"), "v2");
 
     // A daemon that finds the service running must not take it out of use.

@@ -1,7 +1,7 @@
 //! Site in the README's setup: a laptop, two servers, a balancer, and default settings.
 
-use baton_tests::client::Client;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::LoadClient;
+use baton_tests::lab::{Lab, LabServer};
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -45,21 +45,21 @@ const NGINX: &str = "server { listen 80; server_name shop.example; location / { 
 
 /// Balancer in front of the site.
 #[derive(Clone, Copy)]
-pub enum Front {
+pub enum TestBalancer {
     Nginx,
     HaProxy,
 }
 
-pub struct Site(pub Lab);
+pub struct SiteFixture(pub Lab);
 
-impl Site {
+impl SiteFixture {
     /// Creates the group with these options. It has no release yet, and no site of nginx leads to it.
-    pub fn empty(front: Front, options: &str) -> Option<Self> {
+    pub fn without_release(front: TestBalancer, options: &str) -> Option<Self> {
         let site = Self(Lab::start(["laptop", "web1", "web2", "lb1"])?);
-        site.0.set_up_laptop_and(&["web1", "web2", "lb1"]);
+        site.0.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
         site.0["lb1"].output(match front {
-            Front::Nginx => "systemctl start nginx",
-            Front::HaProxy => "systemctl start haproxy",
+            TestBalancer::Nginx => "systemctl start nginx",
+            TestBalancer::HaProxy => "systemctl start haproxy",
         });
         site.baton("init acme --with dev@web1,dev@web2 --witness dev@lb1", 0);
         site.baton(&format!("group create web --port 8000 --balancer lb1 {options}"), 0);
@@ -67,32 +67,32 @@ impl Site {
     }
 
     /// Deploys `v1` to two servers, and lets the balancer serve it.
-    pub fn open(front: Front) -> Option<Self> {
-        let site = Self::empty(front, "--servers web1,web2")?;
-        site.connect(front);
+    pub fn start(front: TestBalancer) -> Option<Self> {
+        let site = Self::without_release(front, "--servers web1,web2")?;
+        site.connect_balancer(front);
         site.deploy("v1", "", 0);
         Some(site)
     }
 
-    pub fn connect(&self, front: Front) {
+    pub fn connect_balancer(&self, front: TestBalancer) {
         self.0["lb1"].output(&match front {
-            Front::Nginx => format!("echo '{NGINX}' >/etc/nginx/sites-enabled/default && systemctl reload nginx"),
-            Front::HaProxy => r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg && systemctl reload haproxy".to_owned(),
+            TestBalancer::Nginx => format!("echo '{NGINX}' >/etc/nginx/sites-enabled/default && systemctl reload nginx"),
+            TestBalancer::HaProxy => r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg && systemctl reload haproxy".to_owned(),
         });
     }
 
-    pub fn laptop(&self) -> &Server {
+    pub fn laptop(&self) -> &LabServer {
         &self.0["laptop"]
     }
 
     /// Runs `baton` on the laptop, and returns all output. The command must end with this exit code.
     #[track_caller]
-    pub fn baton(&self, words: &str, code: i32) -> String {
-        self.laptop().typed(&format!("baton {words} 2>&1")).code(code).stdout
+    pub fn baton(&self, args: &str, code: i32) -> String {
+        self.laptop().run_as_user(&format!("baton {args} 2>&1")).assert_code(code).stdout
     }
 
     /// Writes a release with these lines of Python, and these further lines of `baton.toml`.
-    pub fn write(&self, version: &str, python: &str, toml: &str) {
+    pub fn write_release(&self, version: &str, python: &str, toml: &str) {
         self.laptop().put_in_project("baton.toml", &format!("{RELEASE}{toml}"));
         self.laptop().put_in_project("app.py", APP);
         self.laptop().put_in_project("release.py", &format!("VERSION = '{version}'\n{python}\n"));
@@ -100,16 +100,16 @@ impl Site {
 
     #[track_caller]
     pub fn deploy(&self, version: &str, python: &str, code: i32) -> String {
-        self.write(version, python, "");
+        self.write_release(version, python, "");
         self.baton(&format!("deploy --version {version} --timeout 5m"), code)
     }
 
-    pub fn users(&self, path: &'static str, per_second: u32) -> Client {
-        Client::browse_at((self.0["lb1"].address, 80).into(), path, per_second)
+    pub fn start_load(&self, path: &'static str, per_second: u32) -> LoadClient {
+        LoadClient::browse_at((self.0["lb1"].address, 80).into(), path, per_second)
     }
 
     /// Returns the version that each of the two servers answers with.
-    pub fn running(&self) -> String {
+    pub fn running_versions(&self) -> String {
         self.0["lb1"]
             .output("for n in 1 2; do curl -s web$n:8000/up | sed 's/.*>//'; echo; done | xargs")
     }

@@ -1,8 +1,8 @@
 //! Addresses and weights that balancers get for the servers.
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
-use super::nginx::{deploy, mesh_of};
+use super::nginx::{deploy, start_mesh};
 
 /// Service that tells its version and its server.
 const SERVICE: &str = r#"
@@ -14,7 +14,7 @@ ready.http = "http://127.0.0.1:${port}/"
 const SITE: &str = "/etc/nginx/sites-enabled/default";
 
 /// Returns the answer to each of 60 requests, whose header has a number in place of `$n`.
-fn answers(server: &Server, header: &str) -> Vec<String> {
+fn responses(server: &LabServer, header: &str) -> Vec<String> {
     let all = server.output(&format!(
         "for n in $(seq 10 69); do curl -sf -H \"{header}\" localhost || exit; done"
     ));
@@ -22,7 +22,7 @@ fn answers(server: &Server, header: &str) -> Vec<String> {
 }
 
 #[test]
-fn two_balancers_get_the_open_addresses_and_agree_on_the_users_of_a_canary() {
+fn two_balancers_use_reachable_addresses_and_pick_the_same_canary_users() {
     let Some(lab) = Lab::start(["web1", "web2"]) else { return };
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
     // A second address on the lab's own link stands for the public one. Only the daemon's port is open there.
@@ -60,17 +60,17 @@ fn two_balancers_get_the_open_addresses_and_agree_on_the_users_of_a_canary() {
         );
     }
     let cookie = "Cookie: baton-web=AAAAAAAAAAAAAAAAAA${n}AA==";
-    let users = answers(web1, cookie);
+    let users = responses(web1, cookie);
     assert!(
         ["v1", "v2"].iter().all(|version| users.iter().any(|it| it.starts_with(version))),
         "{users:?}"
     );
-    assert_eq!(answers(web2, cookie), users);
+    assert_eq!(responses(web2, cookie), users);
 }
 
 #[test]
-fn a_takeover_and_a_drain_move_no_user_of_a_hash_to_another_server_that_runs() {
-    let Some(lab) = mesh_of(&["web1", "web2", "web3"], "second_port = 8001\n") else { return };
+fn ip_hash_keeps_users_on_their_server_through_takeover_and_drain() {
+    let Some(lab) = start_mesh(&["web1", "web2", "web3"], "second_port = 8001\n") else { return };
     let web1 = &lab["web1"];
     web1.put_file("/root/build/baton.toml", SERVICE);
     deploy(web1, "v1", "");
@@ -82,7 +82,7 @@ fn a_takeover_and_a_drain_move_no_user_of_a_hash_to_another_server_that_runs() {
     web1.output("systemctl start nginx");
     let servers = || {
         Vec::from_iter(
-            answers(web1, "X-Real-IP: 198.18.$n.1").into_iter().map(|it| it[3..].to_owned()),
+            responses(web1, "X-Real-IP: 198.18.$n.1").into_iter().map(|it| it[3..].to_owned()),
         )
     };
     let before = servers();

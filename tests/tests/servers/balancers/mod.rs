@@ -8,11 +8,11 @@ mod sites;
 use baton_tests::guide::all_steps;
 use baton_tests::lab::Lab;
 
-const PAGE: &str = include_str!("../../../steps/nginx.txt");
+const NGINX_GUIDE: &str = include_str!("../../../steps/nginx.txt");
 
 /// Sets nginx up on `lb1`, as the page says.
 fn start_nginx(lab: &Lab) {
     lab["lb1"].output("rm /etc/nginx/sites-enabled/default && systemctl enable --now nginx");
-    all_steps(PAGE).iter().for_each(|step| step.follow(lab, 0));
+    all_steps(NGINX_GUIDE).iter().for_each(|step| step.follow(lab, 0));
     lab["lb1"].wait_for("curl -s localhost >/dev/null");
 }

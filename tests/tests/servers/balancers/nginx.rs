@@ -1,7 +1,7 @@
 //! Sites behind nginx's `include`.
 
-use baton_tests::client::Client;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::LoadClient;
+use baton_tests::lab::{Lab, LabServer};
 
 use crate::shop::assert_none_failed;
 
@@ -72,12 +72,12 @@ socket.on("open", () => { fs.writeFileSync("/root/open", ""); setInterval(() => 
 socket.on("message", (text) => { fs.writeFileSync("/root/heard", text); process.exit(); });
 "#;
 
-pub(super) fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
+pub(super) fn start_mesh(names: &[&str], settings: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
     let webs = Vec::from_iter(lab.servers().iter().filter(|it| it.name != "lb1"));
-    webs.iter().for_each(|it| {
-        it.put_file(
+    webs.iter().for_each(|server| {
+        server.put_file(
             "/etc/baton/node.toml",
             format!("[groups.web]\nvars = {{ port = '8000' }}\n{settings}"),
         )
@@ -91,14 +91,14 @@ pub(super) fn mesh_of(names: &[&str], settings: &str) -> Option<Lab> {
     Some(lab)
 }
 
-pub(super) fn deploy(server: &Server, version: &str, options: &str) -> String {
+pub(super) fn deploy(server: &LabServer, version: &str, options: &str) -> String {
     server.put_file("/root/build/VERSION", version);
     server.output(&format!("baton deploy ./build --version {version} --timeout 3m {options} 2>&1"))
 }
 
 #[test]
-fn django_keeps_its_upstream_its_name_and_its_logs() {
-    let Some(lab) = mesh_of(&["web1", "web2", "lb1"], "") else { return };
+fn django_site_keeps_its_upstream_host_header_and_logs() {
+    let Some(lab) = start_mesh(&["web1", "web2", "lb1"], "") else { return };
     let (web1, lb1, file) = (&lab["web1"], &lab["lb1"], "/etc/nginx/sites-enabled/default");
     web1.output(PROJECT);
     web1.put_file("/root/build/baton.toml", DJANGO);
@@ -115,13 +115,16 @@ fn django_keeps_its_upstream_its_name_and_its_logs() {
 
     lb1.put_file(file, SITES);
     assert!(
-        lb1.shell("baton lb nginx -g web --apply").code(2).stderr.contains("nginx does not run")
+        lb1.shell("baton lb nginx -g web --apply")
+            .assert_code(2)
+            .stderr
+            .contains("nginx does not run")
     );
     lb1.output("systemctl start nginx");
-    let said = lb1.output("baton lb nginx -g web --apply");
+    let output = lb1.output("baton lb nginx -g web --apply");
     assert!(
-        said.contains("upstream shop") && said.contains("include /etc/nginx/baton/web.count;"),
-        "{said}"
+        output.contains("upstream shop") && output.contains("include /etc/nginx/baton/web.count;"),
+        "{output}"
     );
     assert!(!lb1.output(&format!("cat {file}")).contains("web1"));
     lb1.output(&format!("sed -i 's|proxy_pass.*;|include /etc/nginx/baton/web.conf;|' {file} && systemctl reload nginx"));
@@ -140,7 +143,7 @@ fn django_keeps_its_upstream_its_name_and_its_logs() {
     // A person's mistake keeps nginx from following, so no server may go.
     lb1.output(&format!("echo unfinished >>{file}"));
     web1.wait_for("baton doctor | grep 'nginx -t fails'");
-    web1.shell("baton deploy ./build --version v2 --timeout 8s").code(7);
+    web1.shell("baton deploy ./build --version v2 --timeout 8s").assert_code(7);
     assert_eq!(lb1.output("grep -c weight=100 /etc/nginx/baton/web.servers"), "2");
     lb1.output(&format!("sed -i /unfinished/d {file}"));
     web1.output("baton rollout show -g web --wait");
@@ -148,8 +151,8 @@ fn django_keeps_its_upstream_its_name_and_its_logs() {
 }
 
 #[test]
-fn one_server_with_two_slots_deploys_without_a_failed_request_and_waits_for_its_websockets() {
-    let Some(lab) = mesh_of(&["web1"], "second_port = 8001\n") else { return };
+fn single_server_with_two_slots_fails_no_request_and_drains_its_websockets() {
+    let Some(lab) = start_mesh(&["web1"], "second_port = 8001\n") else { return };
     let web1 = &lab["web1"];
     web1.put_file("/root/build/baton.toml", CHAT);
     web1.put_file("/root/build/server.js", CHAT_SERVER);
@@ -161,7 +164,7 @@ fn one_server_with_two_slots_deploys_without_a_failed_request_and_waits_for_its_
     );
     web1.output("systemctl reload nginx");
     web1.wait_for("curl -s localhost | grep v1");
-    let users = Client::browse((web1.address, 80).into(), 50);
+    let users = LoadClient::browse((web1.address, 80).into(), 50);
     web1.put_file("/root/client.js", CHAT_CLIENT);
     web1.output("systemd-run --property=RuntimeMaxSec=300 node /root/client.js");
     web1.wait_for("test -e open");

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 use baton_tests::mesh::wait;
 use serde_json::Value;
 
-use super::nginx::{deploy, mesh_of};
+use super::nginx::{deploy, start_mesh};
 
 const ECHO: &str = r#"
 service = "echo"
@@ -25,7 +25,7 @@ require("http").createServer((request, response) => {
 "#;
 
 /// Lines for the block `http`.
-const SHARED: &str = r#"
+const HTTP_BLOCK: &str = r#"
 upstream app { server 127.0.0.1:8000 fail_timeout=0; }
 upstream legacy { server localhost:8000 max_fails=0; }
 log_format short '$status $request';
@@ -98,16 +98,16 @@ const SITES: [(&str, &str); 16] = [
 ];
 
 /// Headers that the guide names as those of the include for a whole location.
-const ADDED: [&str; 6] =
+const ADDED_HEADERS: [&str; 6] =
     ["host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-for", "x-real-ip", "connection"];
 
 const APPLY: &str = "baton lb nginx -g web --upstream app --apply -o json";
 
-fn file_of(site: &str) -> String {
+fn site_path(site: &str) -> String {
     format!("/etc/nginx/sites-enabled/{site}")
 }
 
-fn write_sites(server: &Server, change: impl Fn(&str) -> String) {
+fn write_sites(server: &LabServer, change: impl Fn(&str) -> String) {
     for (number, (name, lines)) in SITES.iter().enumerate() {
         // Those after gitlab log outside of nginx's directory.
         let log =
@@ -117,13 +117,13 @@ fn write_sites(server: &Server, change: impl Fn(&str) -> String) {
             "server {{\nlisten {};\nserver_name {name};\nroot /var/www/html;\n{lines}\n}}\n",
             8100 + number
         );
-        server.put_file(&file_of(name), site);
+        server.put_file(&site_path(name), site);
     }
 }
 
 /// Asks each site, and returns what the service has got, and the redirect as the client gets it.
-fn seen(server: &Server) -> BTreeMap<&'static str, Vec<String>> {
-    let of = |(number, (name, _)): (usize, &(&'static str, _))| {
+fn probe_sites(server: &LabServer) -> BTreeMap<&'static str, Vec<String>> {
+    let probe = |(number, (name, _)): (usize, &(&'static str, _))| {
         let request = format!(
             "curl -sf -H 'X-Webauth-User: admin' -w '\\nlocation: %header{{location}}' '127.0.0.1:{}/a/b%20c?marked'",
             8100 + number
@@ -132,15 +132,15 @@ fn seen(server: &Server) -> BTreeMap<&'static str, Vec<String>> {
         lines.sort();
         (*name, lines)
     };
-    SITES.iter().enumerate().map(of).collect()
+    SITES.iter().enumerate().map(probe).collect()
 }
 
 /// Makes one edit, such as "after `listen 80;` (/a/file:3), add:  gzip on;". The lines keep their numbers.
-fn follow(server: &Server, edit: &str) {
+fn apply_edit(server: &LabServer, edit: &str) {
     let (verb, rest) = edit.split_once(" `").unwrap();
     let (old, rest) = rest.split_once("` (").unwrap();
-    let (place, rest) = rest.split_once(')').unwrap();
-    let (file, number) = place.rsplit_once(':').unwrap();
+    let (location, rest) = rest.split_once(')').unwrap();
+    let (file, number) = location.rsplit_once(':').unwrap();
     let given = rest.split_once(":  ").map_or("", |(_, it)| it);
     let new = if verb.ends_with("after") { format!("{old} {given}") } else { given.to_owned() };
     let mut lines =
@@ -152,8 +152,8 @@ fn follow(server: &Server, edit: &str) {
 }
 
 /// Follows the advice of `--apply` until there is none, and returns all that it has said.
-fn follow_advice(server: &Server) -> String {
-    let mut said = String::new();
+fn apply_suggested_edits(server: &LabServer) -> String {
+    let mut output = String::new();
     for _ in 0..4 {
         server.output("nginx -t && systemctl reload nginx");
         let applied: Value = serde_json::from_str(&server.output(APPLY)).unwrap();
@@ -162,19 +162,19 @@ fn follow_advice(server: &Server) -> String {
         );
         if warnings.is_empty() {
             server.wait_for("! pgrep -f 'nginx: worker process is [s]hutting' && ! baton doctor | grep /etc/nginx");
-            return said;
+            return output;
         }
         let mut edits = Vec::from_iter(warnings.iter().flat_map(|it| it.split("\n    ").skip(1)));
         edits.sort_unstable();
         edits.dedup();
-        edits.iter().for_each(|edit| follow(server, edit));
-        said += &warnings.join("\n");
+        edits.iter().for_each(|edit| apply_edit(server, edit));
+        output += &warnings.join("\n");
     }
-    panic!("the advice has no end: {said}");
+    panic!("the advice has no end: {output}");
 }
 
 /// Lets two requests of each site fail, and asserts that baton counts as many as the client.
-fn assert_failures_are_counted(server: &Server, version: &str) {
+fn assert_failures_are_counted(server: &LabServer, version: &str) {
     let counted = || {
         let group: Value =
             serde_json::from_str(&server.output("baton group show web -o json")).unwrap();
@@ -195,30 +195,30 @@ fn assert_failures_are_counted(server: &Server, version: &str) {
 }
 
 #[test]
-fn sixteen_kinds_of_site_keep_their_paths_headers_and_logs_and_all_their_failures_are_counted() {
-    let Some(lab) = mesh_of(&["web1"], "") else { return };
+fn common_sites_keep_paths_headers_and_logs_and_their_failures_are_counted() {
+    let Some(lab) = start_mesh(&["web1"], "") else { return };
     let web = &lab["web1"];
     web.put_file("/root/build/baton.toml", ECHO);
     web.put_file("/root/build/server.js", ECHO_SERVER);
     deploy(web, "v1", "");
     web.output("baton group set web --error-guard off --allow-downtime && mkdir /srv/logs && echo sorry >/var/www/html/sorry.html");
-    web.put_file("/etc/nginx/conf.d/shared.conf", SHARED);
+    web.put_file("/etc/nginx/conf.d/shared.conf", HTTP_BLOCK);
     write_sites(web, str::to_owned);
     web.output("systemctl start nginx");
-    let before = seen(web);
+    let before = probe_sites(web);
 
-    let said = follow_advice(web);
+    let output = apply_suggested_edits(web);
     assert!(
-        said.contains("`error_page 502 @sorry;` (/etc/nginx/sites-enabled/tenants:5) leads"),
-        "{said}"
+        output.contains("`error_page 502 @sorry;` (/etc/nginx/sites-enabled/tenants:5) leads"),
+        "{output}"
     );
     assert!(
-        said.contains(
+        output.contains(
             "`proxy_pass http://legacy;` (/etc/nginx/sites-enabled/jenkins:8) goes around"
         ),
-        "{said}"
+        "{output}"
     );
-    assert_eq!(seen(web), before);
+    assert_eq!(probe_sites(web), before);
     assert_failures_are_counted(web, "v1");
     let logged = "cd /var/log/nginx && grep -c marked access.log discourse.log gitlab.log /srv/logs/* | xargs";
     // Each site has had five requests. Eleven use the common log, and one has none.
@@ -238,13 +238,19 @@ fn sixteen_kinds_of_site_keep_their_paths_headers_and_logs_and_all_their_failure
     web.wait_for(
         "baton doctor | grep 'doubles `proxy_set_header Host .*(/etc/nginx/proxy_params:[0-9]'",
     );
-    let said = follow_advice(web);
-    assert!(said.contains("cancels `proxy_set_header X-Webauth-User '';`"), "{said}");
-    for ((name, before), after) in before.iter().zip(seen(web).into_values()) {
-        let is_own = |it: &&String| {
-            ADDED.iter().chain(&["location"]).all(|added| !it.starts_with(&format!("{added}:")))
+    let output = apply_suggested_edits(web);
+    assert!(output.contains("cancels `proxy_set_header X-Webauth-User '';`"), "{output}");
+    for ((name, before), after) in before.iter().zip(probe_sites(web).into_values()) {
+        let is_not_from_include = |line: &&String| {
+            ADDED_HEADERS
+                .iter()
+                .chain(&["location"])
+                .all(|added| !line.starts_with(&format!("{added}:")))
         };
-        assert!(after.iter().filter(is_own).eq(before.iter().filter(is_own)), "{name}: {after:?}");
+        assert!(
+            after.iter().filter(is_not_from_include).eq(before.iter().filter(is_not_from_include)),
+            "{name}: {after:?}"
+        );
         assert!(
             after.is_sorted_by(|a, b| a.split(':').next() != b.split(':').next()),
             "{name}: {after:?}"
@@ -257,9 +263,9 @@ fn sixteen_kinds_of_site_keep_their_paths_headers_and_logs_and_all_their_failure
 }
 
 #[test]
-fn nginx_starts_whatever_a_person_renames_and_a_hidden_failure_is_not_called_judged() {
-    let Some(lab) = mesh_of(&["web1"], "second_port = 8001\n") else { return };
-    let (web, site) = (&lab["web1"], &file_of("default"));
+fn nginx_starts_after_a_log_format_rename_and_hidden_errors_are_reported() {
+    let Some(lab) = start_mesh(&["web1"], "second_port = 8001\n") else { return };
+    let (web, site) = (&lab["web1"], &site_path("default"));
     web.put_file("/root/build/baton.toml", ECHO);
     web.put_file("/root/build/server.js", ECHO_SERVER);
     deploy(web, "v1", "");
@@ -269,12 +275,12 @@ fn nginx_starts_whatever_a_person_renames_and_a_hidden_failure_is_not_called_jud
         "log_format short '$status $request';\nserver {\nlisten 80;\naccess_log /var/log/nginx/shop.log short buffer=4k;\n\
          error_page 502 /sorry.html;\nlocation = /sorry.html { return 503; }\nlocation / { include /etc/nginx/baton/web.conf; }\n}\n",
     );
-    web.put_file(&file_of("other"), "server { listen 80; server_name other; location / { include /etc/nginx/baton/web.conf; } }");
+    web.put_file(&site_path("other"), "server { listen 80; server_name other; location / { include /etc/nginx/baton/web.conf; } }");
     web.output("systemctl reload nginx");
     let line = format!("`error_page 502 /sorry.html;` ({site}:5)");
     web.wait_for(&format!("baton status | grep -F '{line}'"));
-    let said = deploy(web, "v2", "");
-    assert!(said.contains(&format!("errors not judged: on web1, {line}")), "{said}");
+    let output = deploy(web, "v2", "");
+    assert!(output.contains(&format!("errors not judged: on web1, {line}")), "{output}");
 
     web.output(&format!("systemctl stop baton && sed -i 's/short/brief/; s/4k/8k/' {site} && systemctl restart nginx"));
     web.output("curl -sf localhost/marked && systemctl stop nginx");
@@ -287,6 +293,6 @@ fn nginx_starts_whatever_a_person_renames_and_a_hidden_failure_is_not_called_jud
     web.wait_for("curl -sf localhost");
 
     web.output(&format!("sed -i '1i map_hash_bucket_size 128;' {site}"));
-    let refused = web.shell("baton lb nginx -g web --apply").code(2).stderr;
-    assert!(refused.contains("above the include of conf.d"), "{refused}");
+    let rejected = web.shell("baton lb nginx -g web --apply").assert_code(2).stderr;
+    assert!(rejected.contains("above the include of conf.d"), "{rejected}");
 }

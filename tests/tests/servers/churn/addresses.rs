@@ -2,22 +2,23 @@
 
 use baton_tests::lab::Lab;
 
-use crate::shop::{Shop, THREE};
+use crate::shop::{Shop, THREE_SERVERS};
 
 #[test]
-fn all_addresses_change_and_a_clone_does_not_displace_its_original() {
-    let Some(mut shop) = Shop::open(&THREE, "", |_| "bootstrap = ['web3:7400']\n".to_owned())
+fn mesh_survives_new_addresses_and_a_clone_does_not_displace_its_original() {
+    let Some(mut shop) =
+        Shop::with_settings(&THREE_SERVERS, "", |_| "bootstrap = ['web3:7400']\n".to_owned())
     else {
         return;
     };
     shop.baton("group set web --min-healthy 1s", 0);
     shop.0.servers().iter().for_each(|it| it.cut_power());
-    THREE.iter().for_each(|name| shop.0.readdress(name));
+    THREE_SERVERS.iter().for_each(|name| shop.0.change_address(name));
     shop.0["lb1"].power_on();
     shop.start_database();
     shop.0.servers().iter().for_each(|it| it.power_on());
-    shop.await_in_balancer(&THREE[..3]);
-    shop.await_status("web1", "All is well");
+    shop.wait_for_balancer_servers(&THREE_SERVERS[..3]);
+    shop.wait_for_status("web1", "All is well");
 
     shop.0.add(["clone"]).unwrap();
     let (original, clone) = (&shop.0["web2"], &shop.0["clone"]);
@@ -31,7 +32,7 @@ fn all_addresses_change_and_a_clone_does_not_displace_its_original() {
         original.address
     ));
     shop.deploy("v2", "", "", 0);
-    assert_eq!(shop.running("v2"), THREE[..3]);
+    assert_eq!(shop.servers_running("v2"), THREE_SERVERS[..3]);
 
     // An address that the server does not have is not taken for a firewall.
     let wrong = format!("{}50:7400", shop.0.host_address());

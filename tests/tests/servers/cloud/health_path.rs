@@ -1,41 +1,45 @@
 //! Balancers that send to the service's own port.
 
+use baton_tests::binaries::find_installed;
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::programs::installed;
 
 use super::{
-    CLOUD, RELEASE, assert_none_failed, balance, deploy, start, start_users, typed, wait_for,
+    CLOUD_GUIDE, RELEASE, assert_none_failed, configure_balancer, deploy, run_on_laptop, start,
+    start_users, wait_for,
 };
 
 const BOTH: [&str; 2] = ["web1", "web2"];
 
 #[test]
-fn a_service_stays_while_requests_come_on_open_connections() {
+fn service_is_not_stopped_while_requests_arrive_on_open_connections() {
     let Some(lab) = start(&BOTH, &[]) else { return };
-    typed(&lab, "baton group create web --servers web1,web2 --port 8000", 0);
+    run_on_laptop(&lab, "baton group create web --servers web1,web2 --port 8000", 0);
     lab[LAPTOP].put_in_project(
         "baton.toml",
         &format!("{RELEASE}[drain]\ntimeout = '2s'\nbalancer_delay = '2s'\n"),
     );
     deploy(&lab, "v1", 0);
-    balance(&lab, (&BOTH, 8000), ["/ready", "inter 10s fall 2"]);
+    configure_balancer(&lab, (&BOTH, 8000), ["/ready", "inter 10s fall 2"]);
     start_users(&lab);
     assert_none_failed(&lab, 500);
-    let said = deploy(&lab, "v2", 3);
-    assert!(said.contains("requests on open ones") && said.contains("/web on port 7401"), "{said}");
+    let output = deploy(&lab, "v2", 3);
+    assert!(
+        output.contains("requests on open ones") && output.contains("/web on port 7401"),
+        "{output}"
+    );
     assert_none_failed(&lab, 500);
 
-    balance(&lab, (&BOTH, 8000), ["/web", "port 7401 inter 300ms fall 2"]);
+    configure_balancer(&lab, (&BOTH, 8000), ["/web", "port 7401 inter 300ms fall 2"]);
     start_users(&lab);
     deploy(&lab, "v3", 0);
     assert_none_failed(&lab, 500);
 }
 
 #[test]
-fn two_slots_behind_caddy_are_refused_with_the_way_that_works() {
-    let Some(caddy) = installed("caddy") else { return };
+fn two_slots_behind_caddy_are_rejected_with_a_working_alternative() {
+    let Some(caddy) = find_installed("caddy") else { return };
     let Some(lab) = start(&BOTH, &[]) else { return };
-    typed(&lab, "baton group create web --servers web1,web2 --port 8000", 0);
+    run_on_laptop(&lab, "baton group create web --servers web1,web2 --port 8000", 0);
     lab[LAPTOP].put_in_project("baton.toml", &format!("{RELEASE}[drain]\nbalancer_delay = '3s'\n"));
     deploy(&lab, "v1", 0);
     let cloud = &lab["cloud"];
@@ -51,19 +55,19 @@ fn two_slots_behind_caddy_are_refused_with_the_way_that_works() {
     };
     serve(caddyfile(include_str!("../../../../docs/reference/balancers.md")));
     wait_for(&lab, "baton status -o json | grep '\"checks_whole_servers\": *true'");
-    let said = typed(&lab, "baton group set web --second-port 8001", 2);
-    assert!(said.contains("baton group create web --behind"), "{said}");
+    let output = run_on_laptop(&lab, "baton group set web --second-port 8001", 2);
+    assert!(output.contains("baton group create web --behind"), "{output}");
     for server in BOTH.map(|it| &lab[it]) {
         server.output("printf '[groups.web]\\nvars.port = \"8000\"\\nsecond_port = 8001\\n' >>/etc/baton/node.toml && systemctl restart baton");
         wait_for(&lab, "baton status | grep ' 2/2 '");
     }
-    let said = deploy(&lab, "v2", 3);
-    assert!(said.contains("baton group create web --behind"), "{said}");
+    let output = deploy(&lab, "v2", 3);
+    assert!(output.contains("baton group create web --behind"), "{output}");
     assert_none_failed(&lab, 100);
 
-    typed(&lab, &format!("baton group create web --behind {} --yes", cloud.address), 0);
+    run_on_laptop(&lab, &format!("baton group create web --behind {} --yes", cloud.address), 0);
     assert_none_failed(&lab, 100);
-    serve(caddyfile(CLOUD));
+    serve(caddyfile(CLOUD_GUIDE));
     deploy(&lab, "v3", 0);
     assert_none_failed(&lab, 500);
     cloud.output("curl -sf http://web1:7401/ && curl -sf http://web1:7401/web && ! curl -sf http://web1:7401/web:1");

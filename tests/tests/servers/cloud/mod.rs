@@ -1,6 +1,6 @@
 //! Groups behind a balancer on the machine `cloud`, which has no baton. HAProxy there never repeats a request.
 
-mod behind;
+mod external_balancer;
 mod health_path;
 
 use std::collections::BTreeMap;
@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
-const CLOUD: &str = include_str!("../../../../docs/guide/cloud.md");
+const CLOUD_GUIDE: &str = include_str!("../../../../docs/guide/cloud.md");
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -45,27 +45,26 @@ for (const method of ["GET", "POST", "GET", "POST"]) (async () => {
 setInterval(() => { fs.writeFileSync("/tmp/counts.new", JSON.stringify(counts)); fs.renameSync("/tmp/counts.new", "/tmp/counts"); }, 200);
 "#;
 
-/// Starts these servers in a mesh, `cloud`, the `further` machines, and a laptop with the project.
-fn start(servers: &[&str], further: &[&str]) -> Option<Lab> {
-    let lab = Lab::start([LAPTOP, "cloud"].iter().chain(servers).chain(further).copied())?;
-    let laptop = lab.set_up_laptop_and(servers);
+/// Starts these servers in a mesh, `cloud`, the `extra` machines, and a laptop with the project.
+fn start(servers: &[&str], extra: &[&str]) -> Option<Lab> {
+    let lab = Lab::start([LAPTOP, "cloud"].iter().chain(servers).chain(extra).copied())?;
+    let laptop = lab.set_up_laptop_with_servers(servers);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("shop.js", SHOP);
-    typed(&lab, &format!("baton init acme --with dev@{}", servers.join(",dev@")), 0);
-    typed(&lab, "baton group set web --min-healthy 1s", 0);
+    run_on_laptop(&lab, &format!("baton init acme --with dev@{}", servers.join(",dev@")), 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s", 0);
     Some(lab)
 }
 
 /// Lets HAProxy send to a port of these servers on connections that stay open. `check` has the path and the options of its check. The backend
 /// `alert` gets no users, and takes a server out at the first check that fails, of five in a second.
-fn balance(lab: &Lab, (servers, port): (&[&str], u16), [path, options]: [&str; 2]) {
-    let lines = |options: &str| {
-        String::from_iter(
-            servers
-                .iter()
-                .map(|it| format!(" server {it} {}:{port} check {options}\n", lab[*it].address)),
-        )
-    };
+fn configure_balancer(lab: &Lab, (servers, port): (&[&str], u16), [path, options]: [&str; 2]) {
+    let lines =
+        |options: &str| {
+            String::from_iter(servers.iter().map(|name| {
+                format!(" server {name} {}:{port} check {options}\n", lab[*name].address)
+            }))
+        };
     let config = format!(
         "global\n stats socket /run/stats\ndefaults\n mode http\n retries 0\n http-reuse always\n option forwardfor\n timeout connect 5s\n timeout client 60s\n \
          timeout server 60s\n timeout check 10s\n option httpchk GET {path}\nlisten web\n bind :80\n balance roundrobin\n http-request set-header X-Forwarded-Proto https\n{}\
@@ -85,34 +84,34 @@ fn times_unhealthy(lab: &Lab) -> String {
 fn start_users(lab: &Lab) {
     lab["cloud"].put_file("/tmp/users.js", USERS);
     lab["cloud"].output("systemctl stop users; rm -f /tmp/counts; systemd-run --collect --unit=users -p RuntimeMaxSec=600 node /tmp/users.js");
-    answers(lab, 20);
+    response_counts(lab, 20);
 }
 
 /// Returns the number of each answer, once there are so many in all.
-fn answers(lab: &Lab, least: u32) -> BTreeMap<String, u32> {
-    for step in (0..least).step_by(1000).chain([least]) {
+fn response_counts(lab: &Lab, min_responses: u32) -> BTreeMap<String, u32> {
+    for step in (0..min_responses).step_by(1000).chain([min_responses]) {
         lab["cloud"].wait_for(&format!("sleep 0.3; test $(($(grep -o ':[0-9]*' /tmp/counts | tr -d '\\n' | tr : +))) -ge {step}"));
     }
     serde_json::from_str(&lab["cloud"].output("cat /tmp/counts")).unwrap()
 }
 
 #[track_caller]
-fn assert_none_failed(lab: &Lab, least: u32) {
-    let answers = answers(lab, least);
-    println!("{answers:?}");
-    assert!(answers.keys().all(|it| !it.starts_with("failed")), "{answers:?}");
+fn assert_none_failed(lab: &Lab, min_responses: u32) {
+    let counts = response_counts(lab, min_responses);
+    println!("{counts:?}");
+    assert!(counts.keys().all(|it| !it.starts_with("failed")), "{counts:?}");
 }
 
 #[track_caller]
 fn deploy(lab: &Lab, version: &str, code: i32) -> String {
     lab[LAPTOP].put_in_project("VERSION", version);
-    typed(lab, &format!("baton deploy -g web --version {version}"), code)
+    run_on_laptop(lab, &format!("baton deploy -g web --version {version}"), code)
 }
 
 /// Repeats a line as the laptop's user until it succeeds.
 #[track_caller]
 fn wait_for(lab: &Lab, line: &str) {
     baton_tests::mesh::wait(line, || {
-        (lab[LAPTOP].typed(&format!("sleep 0.5; {line}")).code == 0).then_some(())
+        (lab[LAPTOP].run_as_user(&format!("sleep 0.5; {line}")).code == 0).then_some(())
     });
 }

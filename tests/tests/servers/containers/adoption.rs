@@ -2,17 +2,17 @@
 
 use baton_tests::guide::steps;
 
-use super::{CONTAINERS, assert_version, start, webs};
+use super::{CONTAINERS, assert_version, start, web_servers};
 
 /// Adopts containers with these options for their network.
 fn adopt_update_and_roll_back(engine: &str, network: &str) {
     let Some(lab) = start(&["web1", "web2"], "") else { return };
     let (web, has_bridge) = (&lab["web1"], network.contains("--ip"));
     lab.allow_ssh("web1");
-    webs(&lab).for_each(|server| server.start_engine(engine, has_bridge));
+    web_servers(&lab).for_each(|server| server.start_engine(engine, has_bridge));
     ["v1", "v2"].iter().for_each(|version| web.build_image(engine, version));
     web.output(&format!("{engine} save shop:v1 | ssh web2 {engine} load"));
-    for server in webs(&lab) {
+    for server in web_servers(&lab) {
         if has_bridge {
             server.output("docker network create --subnet 172.30.0.0/24 back");
         }
@@ -29,15 +29,18 @@ fn adopt_update_and_roll_back(engine: &str, network: &str) {
         || web.output(&format!("{engine} inspect --format '{{{{.State.StartedAt}}}}' shop"));
     let (before, steps) = (start_time(), steps(CONTAINERS, "Adopt a running container"));
     assert_eq!(steps.len(), 3);
-    let said = web.output("baton adopt --container shop -g web --dry-run");
-    assert!(said.contains("later containers will not have: --interactive, --tty. See"), "{said}");
+    let output = web.output("baton adopt --container shop -g web --dry-run");
+    assert!(
+        output.contains("later containers will not have: --interactive, --tty. See"),
+        "{output}"
+    );
     for (step, (version, is_untouched)) in
         steps.iter().zip([("v1", true), ("v2", false), ("v1", false)])
     {
         step.follow(&lab, 0);
         assert_version(&lab, version);
         assert_eq!(start_time() == before, is_untouched);
-        for server in webs(&lab) {
+        for server in web_servers(&lab) {
             let kept = server.output(&format!(
                 "{engine} exec shop sh -c 'cat /uploads/a /unnamed/a; echo $KEY; ! ls >/srv/a'"
             ));
@@ -57,11 +60,11 @@ fn adopt_update_and_roll_back(engine: &str, network: &str) {
 }
 
 #[test]
-fn a_container_of_docker_keeps_its_volumes_and_its_address() {
+fn adopted_docker_container_keeps_its_volumes_and_address() {
     adopt_update_and_roll_back("docker", "--network back --ip 172.30.0.9 -p 8000:80");
 }
 
 #[test]
-fn a_container_of_podman_keeps_its_volumes_and_its_address() {
+fn adopted_podman_container_keeps_its_volumes_and_address() {
     adopt_update_and_roll_back("podman", "--network host -e PORT=8000");
 }

@@ -1,9 +1,9 @@
 //! Projects with a Dockerfile, from a laptop that has no engine.
 
-use baton_tests::client::Client;
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::client::LoadClient;
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
-use crate::groups::{from_laptop, typed};
+use crate::groups::{run_on_laptop, start_with_laptop};
 use crate::shop::assert_none_failed;
 
 const SITE: &str =
@@ -29,7 +29,7 @@ EXPOSE 8080
 CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
 "#;
 
-const STEPS: &str = r#"
+const TASK_AND_WORKER: &str = r#"
 [[task]]
 name = "migrate"
 each_server = true
@@ -40,7 +40,7 @@ command = ["sh", "-c", "trap exit TERM; cp index.html /data/worker; sleep 600 & 
 "#;
 
 /// Makes the base image from Debian's BusyBox.
-pub(crate) fn put_base(server: &Server, engine: &str) {
+pub(crate) fn import_base_image(server: &LabServer, engine: &str) {
     server.output(&format!(
         "mkdir -p base/bin && cp /bin/busybox base/bin && for name in $(busybox --list); do ln -s busybox base/bin/$name; done 2>/dev/null; \
          tar -C base -c . | {engine} import - base:1"
@@ -64,78 +64,91 @@ pub(crate) fn put_project(lab: &Lab) {
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+fn assert_contains_all(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }
 
 /// Returns a file of the service at a port, as both servers have it.
-fn served(lab: &Lab, port: u16, path: &str) -> String {
+fn fetch_from_both(lab: &Lab, port: u16, path: &str) -> String {
     lab["lb1"].output(&format!("for n in 1 2; do curl -sf web$n:{port}/{path}; echo; done | xargs"))
 }
 
-fn five_commands(engine: &str) {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn deploy_with_five_commands(engine: &str) {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     let (laptop, lb1) = (&lab["laptop"], &lab["lb1"]);
     ["web1", "web2"].into_iter().for_each(|it| lab[it].start_engine(engine, true));
-    put_base(&lab["web1"], engine);
+    import_base_image(&lab["web1"], engine);
     put_project(&lab);
-    assert_has(&typed(&lab, "baton new", 0), &["found a Dockerfile", "--kind docker"]);
-    laptop.put_file("/tmp/steps", STEPS);
-    typed(&lab, "cat /tmp/steps >>baton.toml", 0);
+    assert_contains_all(
+        &run_on_laptop(&lab, "baton new", 0),
+        &["found a Dockerfile", "--kind docker"],
+    );
+    laptop.put_file("/tmp/steps", TASK_AND_WORKER);
+    run_on_laptop(&lab, "cat /tmp/steps >>baton.toml", 0);
     let create = "baton group create web --servers web1,web2 --port 8000 --balancer lb1 --persist /var/kept --yes";
-    assert_has(&typed(&lab, &format!("{create} --kind {engine}"), 0), &["[builds]"]);
+    assert_contains_all(
+        &run_on_laptop(&lab, &format!("{create} --kind {engine}"), 0),
+        &["[builds]"],
+    );
     lb1.put_file("/etc/nginx/sites-enabled/default", SITE);
     lb1.output("systemctl reload nginx");
-    typed(
+    run_on_laptop(
         &lab,
         "echo GREETING=hello | baton env import -g web && baton group set web --min-healthy 1s",
         0,
     );
-    assert_has(
-        &typed(&lab, "baton deploy --version v1", 0),
+    assert_contains_all(
+        &run_on_laptop(&lab, "baton deploy --version v1", 0),
         &["built in", "migrate", "done: 2 of 2"],
     );
-    typed(&lab, "baton run -- sh -c 'echo kept >/var/kept/file'", 0);
+    run_on_laptop(&lab, "baton run -- sh -c 'echo kept >/var/kept/file'", 0);
     let (packages, users) = (
-        served(&lab, 8000, "packages"),
-        Client::browse_at((lb1.address, 80).into(), "/cgi-bin/page", 20),
+        fetch_from_both(&lab, 8000, "packages"),
+        LoadClient::browse_at((lb1.address, 80).into(), "/cgi-bin/page", 20),
     );
 
-    typed(&lab, "printf v2 >index.html && echo 8 >load && baton deploy --version v2", 0);
-    assert_eq!(served(&lab, 8000, "packages"), packages, "the engine's cache has this stage");
+    run_on_laptop(&lab, "printf v2 >index.html && echo 8 >load && baton deploy --version v2", 0);
     assert_eq!(
-        ["", "data/schema", "data/worker", "notes"].map(|it| served(&lab, 8000, it)),
+        fetch_from_both(&lab, 8000, "packages"),
+        packages,
+        "the engine's cache has this stage"
+    );
+    assert_eq!(
+        ["", "data/schema", "data/worker", "notes"].map(|it| fetch_from_both(&lab, 8000, it)),
         ["v2 v2", "v1v2 v1v2", "v2 v2", ""]
     );
-    let said =
-        typed(&lab, "sed -i 's/sleep 600/sleep 700/' baton.toml && baton deploy --version v3", 0);
-    assert!(said.contains("nothing is built") && !said.contains("built in"), "{said}");
+    let output = run_on_laptop(
+        &lab,
+        "sed -i 's/sleep 600/sleep 700/' baton.toml && baton deploy --version v3",
+        0,
+    );
+    assert!(output.contains("nothing is built") && !output.contains("built in"), "{output}");
     lab["web2"].wait_for("pgrep -fx 'sleep 700'");
-    typed(&lab, "baton rollback --to v1", 0);
+    run_on_laptop(&lab, "baton rollback --to v1", 0);
     assert_none_failed(users);
     assert_eq!(
-        ["", "data/schema", "data/worker"].map(|it| served(&lab, 8000, it)),
+        ["", "data/schema", "data/worker"].map(|it| fetch_from_both(&lab, 8000, it)),
         ["v1 v1", "v1v2v2 v1v2v2", "v1 v1"]
     );
-    assert_eq!(typed(&lab, "baton run -- cat /var/kept/file", 0).trim(), "kept");
+    assert_eq!(run_on_laptop(&lab, "baton run -- cat /var/kept/file", 0).trim(), "kept");
     lab["web1"].output("! test -e /var/kept");
 }
 
 #[test]
 fn five_commands_deploy_a_dockerfile_with_docker() {
-    five_commands("docker");
+    deploy_with_five_commands("docker");
 }
 
 #[test]
 fn five_commands_deploy_a_dockerfile_with_podman() {
-    five_commands("podman");
+    deploy_with_five_commands("podman");
 }
 
 #[test]
-fn docker_keeps_the_layers_of_the_last_successful_clean_build_for_one_group() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn docker_cache_is_per_group_and_survives_a_failed_clean_build() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     lab["web1"].start_engine("docker", true);
-    put_base(&lab["web1"], "docker");
+    import_base_image(&lab["web1"], "docker");
     lab["laptop"].put_in_project(
         "Dockerfile",
         r#"FROM base:1
@@ -146,18 +159,18 @@ EXPOSE 8080
 CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
 "#,
     );
-    typed(&lab, "touch index.html && baton new", 0);
+    run_on_laptop(&lab, "touch index.html && baton new", 0);
     for (group, port) in [("web", 8000), ("staging", 8001)] {
         let create =
             format!("baton group create {group} --servers web1 --port {port} --kind docker --yes");
-        typed(
+        run_on_laptop(
             &lab,
             &format!("{create} && baton group set {group} --min-healthy 1s --allow-downtime"),
             0,
         );
     }
     let packages = |page: &str, options: &str, code, port: u16| {
-        typed(&lab, &format!("echo {page} >index.html && baton deploy {options}"), code);
+        run_on_laptop(&lab, &format!("echo {page} >index.html && baton deploy {options}"), code);
         lab["lb1"].output(&format!("curl -sf web1:{port}/packages"))
     };
     let old = packages("one", "-g web --version v1", 0, 8000);
@@ -168,53 +181,68 @@ CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
     assert!(![old, new].contains(&packages("three", "-g staging --version v5", 0, 8001)));
 }
 
-fn on_a_builder(engine: &str) {
-    let Some(lab) = from_laptop(System::Usual, &["build1"]) else { return };
+fn check_dedicated_builder(engine: &str) {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &["build1"]) else { return };
     let (web1, builder) = (&lab["web1"], &lab["build1"]);
     ["web1", "web2", "build1"].into_iter().for_each(|it| lab[it].start_engine(engine, true));
-    put_base(builder, engine);
+    import_base_image(builder, engine);
     builder.output(&format!("echo 'FROM base:1\nRUN echo own >/own' >base/Dockerfile && DOCKER_BUILDKIT=1 {engine} build base"));
     put_project(&lab);
-    typed(&lab, r#"baton new && sed -i 's/^dockerfile.*/&\nargs = ["COLOR"]/' baton.toml"#, 0);
+    run_on_laptop(
+        &lab,
+        r#"baton new && sed -i 's/^dockerfile.*/&\nargs = ["COLOR"]/' baton.toml"#,
+        0,
+    );
     for (group, port, key, host) in
         [("staging", 8001, "s3cr3t", "dev@build1"), ("web", 8000, "the-s3cr3t", "build1")]
     {
         let create = format!(
             "baton group create {group} --servers web1,web2 --port {port} --kind {engine} --builder {host} --yes"
         );
-        assert_has(&typed(&lab, &create, 0), &[&format!("build1 builds for {group}")]);
+        assert_contains_all(
+            &run_on_laptop(&lab, &create, 0),
+            &[&format!("build1 builds for {group}")],
+        );
         let set = format!("baton env set -g {group}");
-        typed(
+        run_on_laptop(
             &lab,
             &format!(
                 "printf {key} | {set} KEY --build && printf other-s3cr3t | {set} PASSWORD && baton group set {group} --min-healthy 1s"
             ),
             0,
         );
-        assert_has(&typed(&lab, &format!("baton deploy -g {group}"), 2), &["baton env set COLOR"]);
-        typed(&lab, &format!("printf green | {set} COLOR --build && baton deploy -g {group}"), 0);
+        assert_contains_all(
+            &run_on_laptop(&lab, &format!("baton deploy -g {group}"), 2),
+            &["baton env set COLOR"],
+        );
+        run_on_laptop(
+            &lab,
+            &format!("printf green | {set} COLOR --build && baton deploy -g {group}"),
+            0,
+        );
     }
     assert_eq!(
-        [(8001, "key"), (8000, "key"), (8000, "color")].map(|(port, it)| served(&lab, port, it)),
+        [(8001, "key"), (8000, "key"), (8000, "color")]
+            .map(|(port, it)| fetch_from_both(&lab, port, it)),
         ["6 6", "10 10", "green green"]
     );
-    typed(
+    run_on_laptop(
         &lab,
         "printf new-s3cr3t-x | baton env set KEY -g web --no-restart && baton deploy -g web",
         0,
     );
-    assert_eq!(served(&lab, 8000, "key"), "12 12");
+    assert_eq!(fetch_from_both(&lab, 8000, "key"), "12 12");
     builder.output("! grep -rs s3cr3t /var/lib/baton /var/cache/baton /run/baton-env /var/lib/docker /var/lib/containers && ! journalctl | grep s3cr3t");
     builder.output(&format!("! {engine} ps --quiet | grep . && ! baton restart -g web"));
     web1.put_file("/root/shop/baton.toml", lab["laptop"].output("cat ~ann/shop/baton.toml"));
-    assert_has(
-        &web1.shell("baton deploy shop --build -g web").code(2).stderr,
+    assert_contains_all(
+        &web1.shell("baton deploy shop --build -g web").assert_code(2).stderr,
         &["the project has no Dockerfile"],
     );
 
     // Ctrl-C
     lab["laptop"].put_in_project("load", "300");
-    let mut deployment = lab["laptop"].typing("exec baton deploy -g web").spawn().unwrap();
+    let mut deployment = lab["laptop"].user_command("exec baton deploy -g web").spawn().unwrap();
     builder.wait_for("pgrep -x sha256sum");
     lab["laptop"].output("pkill -INT -u ann -x baton");
     assert!(!deployment.wait().unwrap().success());
@@ -228,9 +256,13 @@ fn on_a_builder(engine: &str) {
         };
         builder.output(&format!("{engine} {list} | wc -l"))
     };
-    typed(&lab, "echo 0.1 >load && baton group set web --min-healthy 0s --allow-unproven", 0);
+    run_on_laptop(
+        &lab,
+        "echo 0.1 >load && baton group set web --min-healthy 0s --allow-unproven",
+        0,
+    );
     let deploy = |number: u32| {
-        typed(&lab, &format!("echo {number} >index.html && baton deploy -g web"), 0);
+        run_on_laptop(&lab, &format!("echo {number} >index.html && baton deploy -g web"), 0);
         layers()
     };
     let counts = Vec::from_iter((0..if engine == "docker" { 7 } else { 2 }).map(deploy));
@@ -238,8 +270,8 @@ fn on_a_builder(engine: &str) {
     let again = builder.output(&format!("DOCKER_BUILDKIT=1 {engine} build base 2>&1"));
     assert!(again.contains("CACHED") || again.contains("Using cache"), "{again}");
 
-    let refused = |line: &str, code| {
-        typed(
+    let rejected = |line: &str, code| {
+        run_on_laptop(
             &lab,
             &format!(
                 "cp Dockerfile /tmp && echo '{line}' >>Dockerfile; baton deploy -g web; code=$?; cp /tmp/Dockerfile .; exit $code"
@@ -247,23 +279,26 @@ fn on_a_builder(engine: &str) {
             code,
         )
     };
-    assert_has(&refused("RUN --network=host true", 2), &["no network, device or privilege"]);
-    assert_has(&refused("COPY --parents load /", 2), &["docker-buildx-plugin"]);
-    let failed = refused("RUN ip address | grep inet; exit 9", 2);
+    assert_contains_all(
+        &rejected("RUN --network=host true", 2),
+        &["no network, device or privilege"],
+    );
+    assert_contains_all(&rejected("COPY --parents load /", 2), &["docker-buildx-plugin"]);
+    let failed = rejected("RUN ip address | grep inet; exit 9", 2);
     assert!(
         failed.contains("inet 127.0.0.1") && !failed.contains(&builder.address.to_string()),
         "{failed}"
     );
     builder.output("sed -i '/^web = /d' /etc/baton/node.toml");
-    assert_has(&refused("USER 1", 2), &["does not allow builds", "--kind"]);
+    assert_contains_all(&rejected("USER 1", 2), &["does not allow builds", "--kind"]);
 }
 
 #[test]
-fn a_builder_with_docker_gets_only_the_secrets_of_builds_and_keeps_none() {
-    on_a_builder("docker");
+fn docker_builder_gets_only_build_secrets_and_keeps_none() {
+    check_dedicated_builder("docker");
 }
 
 #[test]
-fn a_builder_with_podman_gets_only_the_secrets_of_builds_and_keeps_none() {
-    on_a_builder("podman");
+fn podman_builder_gets_only_build_secrets_and_keeps_none() {
+    check_dedicated_builder("podman");
 }

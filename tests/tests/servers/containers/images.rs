@@ -1,10 +1,10 @@
 //! Images from their source to every server, and their removal.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::steps;
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{CONTAINERS, assert_version, gitlab, start, webs};
+use super::{CONTAINERS, assert_version, gitlab, start, web_servers};
 
 const LAYER_BYTES: u64 = 200 * 1024 * 1024;
 
@@ -17,7 +17,7 @@ fn config(engine: &str) -> String {
 }
 
 /// Returns the bytes that the server has received, by its kernel.
-fn received(server: &Server) -> u64 {
+fn received_bytes(server: &LabServer) -> u64 {
     server
         .output("awk '/:/ && $1 != \"lo:\" { print $2 }' /proc/net/dev")
         .lines()
@@ -29,7 +29,7 @@ fn deploy_update_and_roll_back(engine: &str) {
     let Some(lab) = start(&["web1", "web2", "web3", "web4", "web5", "lb1"], &config(engine)) else {
         return;
     };
-    webs(&lab).for_each(|server| server.start_engine(engine, false));
+    web_servers(&lab).for_each(|server| server.start_engine(engine, false));
     let web = &lab["web1"];
     web.put_file("/root/shop/baton.toml", RELEASE);
     web.output(&format!(
@@ -45,18 +45,21 @@ fn deploy_update_and_roll_back(engine: &str) {
     // All files get a new time, as in a fresh checkout.
     web.output("head -c 100001 /dev/urandom >shop/www/500 && touch shop/www/*");
     web.build_image(engine, "v2");
-    let before: Vec<_> = webs(&lab).map(received).collect();
-    let client = Client::browse((lab["lb1"].address, 80).into(), 20);
+    let before: Vec<_> = web_servers(&lab).map(received_bytes).collect();
+    let client = LoadClient::browse((lab["lb1"].address, 80).into(), 20);
     web.output("baton release seed shop --image shop:v2 && baton deploy v2 -g web");
     assert_version(&lab, "v2");
-    let most =
-        webs(&lab).zip(before).map(|(server, before)| received(server) - before).max().unwrap();
+    let most = web_servers(&lab)
+        .zip(before)
+        .map(|(server, before)| received_bytes(server) - before)
+        .max()
+        .unwrap();
     web.output("baton rollback -g web");
     assert_version(&lab, "v1");
     let served = client.finish();
     eprintln!("{engine}: at most {most} bytes received for the update; {served:?}");
     assert!(served.failed == 0 && most <= LAYER_BYTES / 10);
-    for server in webs(&lab).skip(1) {
+    for server in web_servers(&lab).skip(1) {
         // No registry can be reached from a lab, either.
         let images = server.output(&format!("{engine} images --format '{{{{.Repository}}}}'"));
         assert_eq!(images.replace("localhost/", ""), "baton/shop\nbaton/shop");
@@ -73,7 +76,7 @@ fn podman_updates_200_mib_on_five_servers_without_a_failed_request() {
     deploy_update_and_roll_back("podman");
 }
 
-fn switch_and_back(engine: &str) {
+fn switch_to_green_and_back(engine: &str) {
     let config = config(engine).replace("}\n", "}\nsecond_port = 8001\n");
     let Some(lab) = start(&["web1", "lb1"], &config) else { return };
     let web = &lab["web1"];
@@ -83,11 +86,13 @@ fn switch_and_back(engine: &str) {
     web.output("baton deploy --image shop:v1 -g web");
     lab.start_balancer();
     web.output("baton group set web --strategy blue-green --gates approval");
-    let client = Client::browse((lab["lb1"].address, 80).into(), 10);
-    web.shell("baton deploy --image shop:v2 -g web").code(4);
+    let client = LoadClient::browse((lab["lb1"].address, 80).into(), 10);
+    web.shell("baton deploy --image shop:v2 -g web").assert_code(4);
     assert_eq!(web.output("curl -sf -m 30 lb1 lb1 localhost:8001"), "v1v1v2");
-    for (order, versions) in [("promote", "v2v2"), ("rollback", "v1v1")] {
-        web.output(&format!("baton rollout {order} -g web && baton rollout show -g web --wait"));
+    for (subcommand, versions) in [("promote", "v2v2"), ("rollback", "v1v1")] {
+        web.output(&format!(
+            "baton rollout {subcommand} -g web && baton rollout show -g web --wait"
+        ));
         assert_eq!(web.output("curl -sf -m 30 lb1 lb1"), versions);
     }
     let served = client.finish();
@@ -96,18 +101,18 @@ fn switch_and_back(engine: &str) {
 
 #[test]
 fn docker_switches_to_green_and_back() {
-    switch_and_back("docker");
+    switch_to_green_and_back("docker");
 }
 
 #[test]
 fn podman_switches_to_green_and_back() {
-    switch_and_back("podman");
+    switch_to_green_and_back("podman");
 }
 
 #[test]
-fn the_guide_works_a_request_through_a_published_port_is_waited_for_and_gitlab_deploys() {
+fn guide_and_gitlab_deploy_and_drain_waits_for_requests_on_a_published_port() {
     let Some(mut lab) = start(&["web1", "web2", "lb1"], "") else { return };
-    webs(&lab).for_each(|server| server.start_engine("docker", true));
+    web_servers(&lab).for_each(|server| server.start_engine("docker", true));
     let web = &lab["web1"];
     web.put_image_sources("v1");
     steps(CONTAINERS, "Deploy an image").iter().for_each(|step| step.follow(&lab, 0));
@@ -119,11 +124,11 @@ fn the_guide_works_a_request_through_a_published_port_is_waited_for_and_gitlab_d
             lab["lb1"]
                 .output("curl -sf -m 60 --parallel --parallel-immediate 'http://web[1-2]:8000/?6'")
         });
-        webs(&lab).for_each(|server| server.wait_for("pgrep -fx 'sleep 6'"));
+        web_servers(&lab).for_each(|server| server.wait_for("pgrep -fx 'sleep 6'"));
         web.output("baton restart -g web");
         assert_eq!(slow.join().unwrap(), "v1v1");
     });
-    gitlab::deploy_commits_and_go_back(&mut lab);
+    gitlab::deploy_commits_and_roll_back(&mut lab);
 }
 
 #[test]
@@ -148,7 +153,7 @@ fn every_kind_of_archive_gives_the_same_release() {
     }
     let damaged = web
         .shell("sed -i s/httpd/HTTPD/ docker.tar && baton release seed --image docker.tar")
-        .code(1);
+        .assert_code(1);
     assert!(damaged.stderr.contains("is damaged"), "{}", damaged.stderr);
 }
 
@@ -177,27 +182,27 @@ fn remove_old_images(engine: &str) {
 }
 
 #[test]
-fn docker_loses_only_the_images_that_nobody_needs() {
+fn only_unused_docker_images_are_removed() {
     remove_old_images("docker");
 }
 
 #[test]
-fn podman_loses_only_the_images_that_nobody_needs() {
+fn only_unused_podman_images_are_removed() {
     remove_old_images("podman");
 }
 
 #[test]
-fn an_image_is_not_fetched_until_the_engine_has_room() {
+fn image_is_not_fetched_until_the_engine_has_disk_space() {
     let Some(lab) = start(&["web1", "web2"], &config("docker")) else { return };
     let (web, full) = (&lab["web1"], &lab["web2"]);
     full.output("mount -t tmpfs -o size=8M tmpfs /var/lib/docker");
-    webs(&lab).for_each(|server| server.start_engine("docker", false));
+    web_servers(&lab).for_each(|server| server.start_engine("docker", false));
     web.put_file("/root/baton.toml", RELEASE);
-    web.put_file("/root/shop/www/noise", baton_tests::noise(8_000_000));
+    web.put_file("/root/shop/www/noise", baton_tests::pseudo_random_bytes(8_000_000));
     web.build_image("docker", "v1");
     web.output("baton deploy --image shop:v1 -g web --no-wait");
     web.wait_for("baton rollout show -g web | grep '/var/lib/docker: .* are needed'");
-    assert!(received(full) < 2_000_000);
+    assert!(received_bytes(full) < 2_000_000);
     full.output("mount -o remount,size=100M /var/lib/docker");
     web.output("baton rollout show -g web --wait --timeout 3m");
     assert_version(&lab, "v1");
@@ -208,7 +213,7 @@ const SNAP: &str =
     "#!/bin/sh\ncase \"$*\" in *--output*) exit 1;; esac\nexec /usr/bin/docker.real \"$@\"\n";
 
 #[test]
-fn docker_as_a_snap_makes_a_release_and_is_named_before_it_would_run_one() {
+fn docker_snap_can_seed_a_release_but_is_rejected_for_running_one() {
     let Some(lab) = start(&["web1"], &config("docker")) else { return };
     let web = &lab["web1"];
     web.start_engine("docker", false);
@@ -217,8 +222,8 @@ fn docker_as_a_snap_makes_a_release_and_is_named_before_it_would_run_one() {
     web.put_file("/usr/bin/snap", SNAP);
     web.output("chmod +x /usr/bin/snap && mv /usr/bin/docker /usr/bin/docker.real && mkdir -p /snap/bin && ln -s /usr/bin/snap /snap/bin/docker");
     web.output("baton release seed --image shop:v1 --version v1");
-    let refused = web.shell("baton deploy v1 -g web").code(2).stderr;
-    assert!(refused.contains("docker is installed as a snap"), "{refused}");
+    let rejected = web.shell("baton deploy v1 -g web").assert_code(2).stderr;
+    assert!(rejected.contains("docker is installed as a snap"), "{rejected}");
     web.output("cp /usr/bin/docker.real /usr/bin/docker && baton deploy v1 -g web");
     assert_version(&lab, "v1");
 }

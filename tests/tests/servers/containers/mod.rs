@@ -7,7 +7,7 @@ mod images;
 pub(crate) mod volumes;
 mod workers;
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
 const CONTAINERS: &str = include_str!("../../../steps/containers.txt");
 const WORKERS: &str = include_str!("../../../steps/workers.txt");
@@ -16,19 +16,19 @@ const WORKERS: &str = include_str!("../../../steps/workers.txt");
 fn start(names: &[&str], config: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
-    webs(&lab).for_each(|server| server.put_file("/etc/baton/node.toml", config));
+    web_servers(&lab).for_each(|server| server.put_file("/etc/baton/node.toml", config));
     lab.form_mesh();
     lab["web1"].output("baton group set web --min-healthy 1s");
     Some(lab)
 }
 
-fn webs(lab: &Lab) -> impl Iterator<Item = &Server> {
+fn web_servers(lab: &Lab) -> impl Iterator<Item = &LabServer> {
     lab.servers().iter().filter(|server| server.name.starts_with("web"))
 }
 
 #[track_caller]
 fn assert_version(lab: &Lab, version: &str) {
-    for server in webs(lab) {
+    for server in web_servers(lab) {
         assert_eq!(
             lab["web1"].output(&format!("curl -sf -m 30 {}:8000", server.address)),
             version,

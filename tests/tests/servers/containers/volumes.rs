@@ -1,6 +1,6 @@
 //! Data in containers: the `VOLUME`s of an image, and the paths of `persist`.
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
 const DOCKERFILE: &str = r#"FROM scratch
 COPY busybox /
@@ -11,14 +11,14 @@ CMD ["/busybox", "httpd", "-f", "-p", "8000"]
 "#;
 
 /// Service whose image has a `VOLUME`, on one server.
-pub(crate) struct Shop<'a> {
-    server: &'a Server,
+pub(crate) struct VolumeShop<'a> {
+    server: &'a LabServer,
     engine: &'a str,
 }
 
-impl<'a> Shop<'a> {
+impl<'a> VolumeShop<'a> {
     /// Founds a mesh with the baton that the server has.
-    pub(crate) fn found(server: &'a Server, engine: &'a str) -> Self {
+    pub(crate) fn init(server: &'a LabServer, engine: &'a str) -> Self {
         server.start_engine(engine, false);
         server.put_file(
             "/etc/baton/node.toml",
@@ -41,7 +41,7 @@ impl<'a> Shop<'a> {
         self.server.output(&format!("baton deploy shop --image shop:{version} 2>&1"))
     }
 
-    pub(crate) fn write(&self, path: &str) {
+    pub(crate) fn write_marker(&self, path: &str) {
         let script = format!(
             "/busybox mkdir -p {0} && echo kept >{0}/file && /busybox chown 123 {0}/file",
             format_args!("/www/{path}")
@@ -80,7 +80,7 @@ impl<'a> Shop<'a> {
     }
 
     #[track_caller]
-    pub(crate) fn assert_has(&self, version: &str, paths: &[&str]) {
+    pub(crate) fn assert_version_and_markers(&self, version: &str, paths: &[&str]) {
         assert_eq!(self.server.output("curl -sf localhost:8000"), version);
         for path in paths {
             assert_eq!(self.server.output(&format!("curl -sf localhost:8000/{path}/file")), "kept");
@@ -98,59 +98,59 @@ impl<'a> Shop<'a> {
 fn data_outlives_deployments(engine: &str) {
     let Some(lab) = Lab::start(["web1"]) else { return };
     lab.install_baton();
-    let (web, shop) = (&lab["web1"], Shop::found(&lab["web1"], engine));
+    let (web, shop) = (&lab["web1"], VolumeShop::init(&lab["web1"], engine));
     shop.deploy("v1");
-    shop.write("data");
-    shop.write("uploads");
+    shop.write_marker("data");
+    shop.write_marker("uploads");
     assert!(
         web.output("baton group set web --persist uploads,shop.db 2>&1")
             .contains("shop.db counts as a file")
     );
-    web.shell("baton run -- /busybox ls /www/uploads").code(1);
+    web.shell("baton run -- /busybox ls /www/uploads").assert_code(1);
 
-    let said = shop.deploy("v2");
-    shop.assert_has("v2", &["data", "uploads"]);
-    for words in [
+    let output = shop.deploy("v2");
+    shop.assert_version_and_markers("v2", &["data", "uploads"]);
+    for expected in [
         "hides files that this image has changed: /www/data/theme",
         "each start loses /www/shop.db",
         "/www/uploads is now in the volume",
     ] {
-        assert!(said.contains(words), "{words}: {said}");
+        assert!(output.contains(expected), "{expected}: {output}");
     }
     assert_eq!(web.output("baton run -- /busybox cat /www/uploads/file"), "kept");
     web.output("baton rollback");
-    shop.assert_has("v1", &["data", "uploads"]);
+    shop.assert_version_and_markers("v1", &["data", "uploads"]);
     let data =
         web.output("curl -s --unix-socket /var/lib/baton/baton.sock localhost/v1/nodes/web1/data");
     assert_eq!(data.matches("the volume baton-web__www-").count(), 2, "{data}");
 
     // A restart of the old image would delete what only the new one keeps.
-    shop.write("store");
+    shop.write_marker("store");
     web.output(
         "echo 'VOLUME /www/store' >>shop/Dockerfile && mkdir tasks && cp shop/baton.toml tasks",
     );
     web.output(r#"printf '[[task]]\nname = "migrate"\ncommand = ["/busybox", "true"]\n' >>tasks/baton.toml"#);
     web.output(&format!("{engine} build -q --network host -t shop:v3 shop"));
-    let stopped = web.shell("baton deploy tasks --image shop:v3 2>&1").code(4).stdout;
+    let stopped = web.shell("baton deploy tasks --image shop:v3 2>&1").assert_code(4).stdout;
     assert!(stopped.contains("once without its tasks"), "{stopped}");
     shop.deploy("v4");
-    shop.assert_has("v4", &["data", "uploads", "store"]);
+    shop.assert_version_and_markers("v4", &["data", "uploads", "store"]);
 }
 
 #[test]
-fn data_in_a_container_of_docker_outlives_deployments() {
+fn docker_container_data_outlives_deployments() {
     data_outlives_deployments("docker");
 }
 
 #[test]
-fn data_in_a_container_of_podman_outlives_deployments() {
+fn podman_container_data_outlives_deployments() {
     data_outlives_deployments("podman");
 }
 
-fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
+fn check_database_outside_volumes_is_rescued(engine: &str, has_overlay: bool) {
     let Some(lab) = Lab::start(["web1"]) else { return };
     lab.install_baton();
-    let (web, shop) = (&lab["web1"], Shop::found(&lab["web1"], engine));
+    let (web, shop) = (&lab["web1"], VolumeShop::init(&lab["web1"], engine));
     if !has_overlay {
         web.use_vfs(engine);
     }
@@ -169,12 +169,12 @@ fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
         "baton restart",
         "printf 1 | baton env set A",
     ] {
-        let said = web.shell(command).code(2).stderr;
+        let output = web.shell(command).assert_code(2).stderr;
         assert!(
-            said.contains("--persist store\n")
-                && said.contains("To keep /www/orders, move it")
-                && !said.contains("kept.db"),
-            "{said}"
+            output.contains("--persist store\n")
+                && output.contains("To keep /www/orders, move it")
+                && !output.contains("kept.db"),
+            "{output}"
         );
     }
     web.output("baton group set web --persist store --disposable /www/orders");
@@ -208,11 +208,11 @@ fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
 }
 
 #[test]
-fn a_database_of_an_adopted_container_is_copied_when_the_second_slot_takes_over() {
+fn adopted_container_database_is_rescued_when_the_second_slot_takes_over() {
     let Some(lab) = Lab::start(["web1", "lb1"]) else { return };
     lab.install_baton();
     let web = &lab["web1"];
-    let shop = Shop { server: web, engine: "docker" };
+    let shop = VolumeShop { server: web, engine: "docker" };
     web.start_engine("docker", true);
     web.put_file("/root/shop/Dockerfile", DOCKERFILE);
     web.output("mkdir -p shop/www/data && cp /bin/busybox shop && echo v1 >shop/www/index.html");
@@ -231,15 +231,15 @@ fn a_database_of_an_adopted_container_is_copied_when_the_second_slot_takes_over(
 }
 
 #[test]
-fn a_database_in_a_container_of_docker_is_not_lost() {
+fn docker_database_outside_volumes_is_not_lost() {
     [false, true]
         .into_iter()
-        .for_each(|has_overlay| a_database_outside_the_volumes_is_not_lost("docker", has_overlay));
+        .for_each(|has_overlay| check_database_outside_volumes_is_rescued("docker", has_overlay));
 }
 
 #[test]
-fn a_database_in_a_container_of_podman_is_not_lost() {
+fn podman_database_outside_volumes_is_not_lost() {
     [false, true]
         .into_iter()
-        .for_each(|has_overlay| a_database_outside_the_volumes_is_not_lost("podman", has_overlay));
+        .for_each(|has_overlay| check_database_outside_volumes_is_rescued("podman", has_overlay));
 }

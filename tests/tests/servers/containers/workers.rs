@@ -1,28 +1,28 @@
 //! Workers in containers, in units that baton writes, and in adopted units.
 
 use baton_tests::guide::steps;
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
 use super::{WORKERS, assert_version, start};
 
 const GROUP: &str = "[groups.web]\nvars = { port = '8000' }\n";
 const RELEASE: &str = "service = 'shop'\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n[run]\nenv = { PORT = '${port}', LOG = '/srv/log' }\n";
 
-fn prepare(web: &Server) {
+fn prepare(web: &LabServer) {
     web.output("install -m 666 /dev/null /srv/log && ln -s /bin/busybox /usr/bin/httpd");
     web.output("baton group set web --allow-downtime");
 }
 
 /// Goes from v1 to v2, and then to a release whose worker fails. `source` prepares a version and names it for `baton deploy`.
-fn update_and_fail(web: &Server, source: impl Fn(&str) -> String) {
+fn update_and_fail(web: &LabServer, source: impl Fn(&str) -> String) {
     let deploy = |version| {
         web.shell(&format!("baton deploy {} -g web --version {version}", source(version)))
     };
     web.wait_for("grep 'start v1' /srv/log");
-    deploy("v2").code(0);
+    deploy("v2").assert_code(0);
     web.wait_for("grep 'start v2' /srv/log");
     web.output("baton group set web --min-healthy 10s"); // longer than the bad worker needs to start and fail
-    let failed = deploy("xx").code(3).stdout;
+    let failed = deploy("xx").assert_code(3).stdout;
     web.output("baton group set web --min-healthy 1s");
     assert!(failed.contains("mail.service has ended") && failed.contains("no queue"), "{failed}");
     assert!(!failed.contains("(image="), "podman's events are no output of the worker: {failed}");
@@ -30,13 +30,13 @@ fn update_and_fail(web: &Server, source: impl Fn(&str) -> String) {
     assert_eq!(web.output("cat /srv/log"), "start v1\nquit v1\nstart v2\nquit v2\nstart v2");
 }
 
-fn files(web: &Server, version: &str) -> String {
+fn put_files_release(web: &LabServer, version: &str) -> String {
     web.put_image_sources(version);
     web.output("cp shop/baton.toml shop/www");
     "shop/www".to_owned()
 }
 
-fn in_containers(engine: &str) {
+fn check_workers_in_containers(engine: &str) {
     let container = format!(
         "[groups.web.container]\nengine = '{engine}'\nnetwork = 'host'\nvolumes = ['/srv:/srv']\n"
     );
@@ -60,29 +60,29 @@ fn in_containers(engine: &str) {
     // The builder of Debian's Docker ignores this option.
     if engine == "podman" {
         web.output("podman build --quiet --platform linux/s390x --tag shop:other shop");
-        let why = web.shell("baton deploy shop --image shop:other -g web").code(2).stderr;
-        assert!(why.contains("on web1: the image is for s390x"), "{why}");
+        let stderr = web.shell("baton deploy shop --image shop:other -g web").assert_code(2).stderr;
+        assert!(stderr.contains("on web1: the image is for s390x"), "{stderr}");
     }
     update_and_fail(web, image);
     assert_eq!(
-        web.shell("baton run -g web -- sh -c 'cat /srv/$KEY; exit 7'").code(7).stdout,
+        web.shell("baton run -g web -- sh -c 'cat /srv/$KEY; exit 7'").assert_code(7).stdout,
         "v1v2xx"
     );
     // Back to a release without an image and without a worker.
     web.put_file("/root/shop/baton.toml", format!("{RELEASE}command = ['./serve']"));
-    web.output(&format!("baton deploy {} -g web", files(web, "v3")));
+    web.output(&format!("baton deploy {} -g web", put_files_release(web, "v3")));
     assert_version(&lab, "v3");
     web.wait_for(&format!("! {engine} ps --all --quiet | grep ."));
 }
 
 #[test]
 fn docker_runs_workers_tasks_and_commands() {
-    in_containers("docker");
+    check_workers_in_containers("docker");
 }
 
 #[test]
 fn podman_runs_workers_tasks_and_commands() {
-    in_containers("podman");
+    check_workers_in_containers("podman");
 }
 
 #[test]
@@ -95,14 +95,14 @@ fn a_worker_follows_the_slot_that_is_in_use() {
         format!("{RELEASE}command = ['./serve']\n[drain]\nbalancer_delay = '4s'\n"),
     );
     steps(WORKERS, "In a release").iter().for_each(|step| step.follow(&lab, 0));
-    web.output(&format!("baton deploy {} -g web", files(web, "v1")));
-    update_and_fail(web, |version| files(web, version));
+    web.output(&format!("baton deploy {} -g web", put_files_release(web, "v1")));
+    update_and_fail(web, |version| put_files_release(web, version));
     web.output("systemctl stop baton-web:worker-mail");
     web.wait_for("baton status | grep 'the worker baton-web:worker-mail'");
 }
 
 #[test]
-fn adopted_units_are_replaced_together_and_given_back() {
+fn adopted_units_are_updated_and_unadopted_together() {
     let Some(lab) = start(&["web1"], "") else { return };
     let web = &lab["web1"];
     prepare(web);
@@ -117,7 +117,7 @@ fn adopted_units_are_replaced_together_and_given_back() {
     web.wait_for("curl -sf localhost:8000");
     steps(WORKERS, "With your own units").iter().for_each(|step| step.follow(&lab, 0));
     web.output("cp /srv/shop/baton.toml shop");
-    update_and_fail(web, |version| files(web, version));
+    update_and_fail(web, |version| put_files_release(web, version));
     web.output("baton unadopt -g web --last && ! systemctl cat shop shop-mail | grep baton");
     web.output("cat /proc/$(systemctl show -P MainPID shop-mail)/mountinfo >mounts && ! grep baton/releases mounts");
 }

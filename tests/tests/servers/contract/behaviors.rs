@@ -1,13 +1,13 @@
 //! Table of what a client and a service can say to each other: alone, and through each kind of site.
 
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
-use super::{CERTIFICATE, create, say, start, statuses};
+use super::{CERTIFICATE, create_group, run_logged, start, statuses};
 
 const RELEASE: &str = "service = 'shop'\nrun.command = ['node', 'service.js', '${port}']\nready.http = 'http://127.0.0.1:${port}/'\n";
 
 /// Prints the first line that a request gets, and ends it. The service holds back the rest for a minute.
-const FIRST: &str =
+const FIRST_LINE_FUNCTION: &str =
     r#"first() { exec 3< <(exec $CURL -N "$@"); head -1 <&3; kill $! 2>/dev/null; }"#;
 
 /// Name of each behavior, and a line that prints what the client sees. `c` is curl, and `$U` the address of the site.
@@ -57,19 +57,19 @@ const NOT_FOR_PHP: [&str; 3] =
 
 /// Way of a client to a service: the option of curl, and the address.
 #[derive(Clone, Copy, Debug)]
-struct Way(&'static str, &'static str);
+struct ClientRoute(&'static str, &'static str);
 
-impl Way {
-    fn shell(self, client: &Server, line: &str) -> String {
+impl ClientRoute {
+    fn shell(self, client: &LabServer, line: &str) -> String {
         let Self(version, address) = self;
         let ended = client.shell(&format!(
-            "CURL='curl -sm 50 {version}' U={address}; c() {{ $CURL \"$@\"; }}; {FIRST}; {line}"
+            "CURL='curl -sm 50 {version}' U={address}; c() {{ $CURL \"$@\"; }}; {FIRST_LINE_FUNCTION}; {line}"
         ));
         ended.stdout.trim().to_owned()
     }
 
     /// Asserts that a slow client holds no worker: the service has sent all of an answer, and has not yet seen a request.
-    fn frees_the_service(self, client: &Server, id: &str) {
+    fn assert_buffers_slow_clients(self, client: &LabServer, id: &str) {
         let Self(version, address) = self;
         // nginx cannot both buffer for HTTP/1 with TLS and pass pieces on at once, so it goes by the name.
         let path = if version == "--http2" { "export" } else { "export.zip" };
@@ -90,25 +90,27 @@ impl Way {
     }
 }
 
-const ALONE: Way = Way("--http1.1", "http://web1:8000");
-const DOMAIN: [Way; 2] =
-    [Way("--http1.1", "https://shop.example"), Way("--http2", "https://shop.example")];
-const BEHIND: Way = Way("--http1.1", "http://web1:81");
-const PHP: [Way; 3] = [
-    Way("--http1.1", "http://web1:8200"),
-    Way("--http1.1", "https://php.shop.example"),
-    Way("--http2", "https://php.shop.example"),
+const DIRECT: ClientRoute = ClientRoute("--http1.1", "http://web1:8000");
+const VIA_DOMAIN: [ClientRoute; 2] = [
+    ClientRoute("--http1.1", "https://shop.example"),
+    ClientRoute("--http2", "https://shop.example"),
+];
+const VIA_LOCAL_NGINX: ClientRoute = ClientRoute("--http1.1", "http://web1:81");
+const VIA_PHP: [ClientRoute; 3] = [
+    ClientRoute("--http1.1", "http://web1:8200"),
+    ClientRoute("--http1.1", "https://php.shop.example"),
+    ClientRoute("--http2", "https://php.shop.example"),
 ];
 
 fn deploy_service(lab: &Lab, group: &str) {
     let web1 = &lab["web1"];
     web1.put_file("/root/shop/baton.toml", RELEASE);
     web1.put_file("/root/shop/service.js", include_str!("service.js"));
-    say(web1, &format!("baton deploy ./shop -g {group}"), 0);
+    run_logged(web1, &format!("baton deploy ./shop -g {group}"), 0);
 }
 
 fn create_domain(lab: &Lab) {
-    create(
+    create_group(
         lab,
         "web",
         &format!(
@@ -119,17 +121,17 @@ fn create_domain(lab: &Lab) {
 }
 
 #[test]
-fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
-    let Some(lab) = start(System::Applications, &["web1", "web2", "lb1"]) else { return };
+fn each_site_behaves_like_a_direct_connection() {
+    let Some(lab) = start(LabImage::Applications, &["web1", "web2", "lb1"]) else { return };
     let (web1, client, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
     create_domain(&lab);
-    create(
+    create_group(
         &lab,
         "inner",
         &format!("--servers web1 --port 8100 --front-port 81 --behind {}", lb1.address),
     );
     deploy_service(&lab, "inner");
-    create(
+    create_group(
         &lab,
         "php",
         &format!(
@@ -141,36 +143,37 @@ fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
         "service = 'php'\n[files]\n[ready]\nhttp = 'http://127.0.0.1:${port}/'",
     );
     web1.put_file("/root/php/index.php", include_str!("service.php"));
-    say(web1, "baton deploy ./php -g php", 0);
+    run_logged(web1, "baton deploy ./php -g php", 0);
     client.output("head -c 12M /dev/urandom >upload");
     client.wait_for("curl -sf https://php.shop.example https://shop.example http://web1:81");
-    let ways = || DOMAIN.into_iter().chain([BEHIND]).chain(PHP);
+    let routes = || VIA_DOMAIN.into_iter().chain([VIA_LOCAL_NGINX]).chain(VIA_PHP);
 
     let mut faults = Vec::new();
     std::thread::scope(|scope| {
-        let slow =
-            |way: Way| scope.spawn(move || way.shell(client, "c -m 120 \"$U/?do=slow&id=slow\""));
-        let late = [DOMAIN[1], BEHIND, PHP[2]].map(slow);
+        let slow = |route: ClientRoute| {
+            scope.spawn(move || route.shell(client, "c -m 120 \"$U/?do=slow&id=slow\""))
+        };
+        let late = [VIA_DOMAIN[1], VIA_LOCAL_NGINX, VIA_PHP[2]].map(slow);
         for (name, line) in BEHAVIORS {
-            let alone = ALONE.shell(client, line);
+            let direct = DIRECT.shell(client, line);
             assert!(
-                !alone.is_empty() && !alone.starts_with('0') || alone.len() > 32,
-                "{name}: {alone}"
+                !direct.is_empty() && !direct.starts_with('0') || direct.len() > 32,
+                "{name}: {direct}"
             );
-            for way in ways()
-                .filter(|way| !NOT_FOR_PHP.contains(&name) || PHP.iter().all(|php| php.1 != way.1))
-            {
-                let seen = way.shell(client, line);
+            for route in routes().filter(|route| {
+                !NOT_FOR_PHP.contains(&name) || VIA_PHP.iter().all(|php| php.1 != route.1)
+            }) {
+                let seen = route.shell(client, line);
                 faults.extend(
-                    (seen != alone)
-                        .then(|| format!("{name}, {way:?}: {seen:.200} in place of {alone}")),
+                    (seen != direct)
+                        .then(|| format!("{name}, {route:?}: {seen:.200} in place of {direct}")),
                 );
             }
         }
-        ways()
-            .enumerate()
-            .for_each(|(number, way)| way.frees_the_service(client, &format!("n{number}")));
-        assert_eq!(late.map(|answer| answer.join().unwrap()), ["late"; 3]);
+        routes().enumerate().for_each(|(number, route)| {
+            route.assert_buffers_slow_clients(client, &format!("n{number}"))
+        });
+        assert_eq!(late.map(|response| response.join().unwrap()), ["late"; 3]);
     });
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     let runs = client.output("curl -s 'web[1-2]:8000/?do=seen&id=slow'");
@@ -178,18 +181,18 @@ fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
 
     let forged = "c \"$U/?do=client\" -H 'X-Forwarded-For: 6.6.6.6' -H 'X_Forwarded_For: 6.6.6.6' -H 'X-Forwarded-Port: 66' -H 'Forwarded: for=6.6.6.6' -H 'X-Forwarded-Ssl: on'";
     let me = client.address;
-    for way in DOMAIN.into_iter().chain([PHP[1], PHP[2]]) {
+    for route in VIA_DOMAIN.into_iter().chain([VIA_PHP[1], VIA_PHP[2]]) {
         assert_eq!(
-            way.shell(client, &format!("{forged} -H 'X-Forwarded-Proto: http'")),
+            route.shell(client, &format!("{forged} -H 'X-Forwarded-Proto: http'")),
             format!("{me} https 443"),
-            "{way:?}"
+            "{route:?}"
         );
     }
     let claims_https = format!("{forged} -H 'X-Forwarded-Proto: https'");
-    assert_eq!(BEHIND.shell(client, &claims_https), format!("{me} http 81"));
-    assert_eq!(PHP[0].shell(client, &claims_https), format!("{me} http 8200"));
+    assert_eq!(VIA_LOCAL_NGINX.shell(client, &claims_https), format!("{me} http 81"));
+    assert_eq!(VIA_PHP[0].shell(client, &claims_https), format!("{me} http 8200"));
     assert_eq!(
-        BEHIND.shell(lb1, &format!("{claims_https} -H 'Host: shop.example'")),
+        VIA_LOCAL_NGINX.shell(lb1, &format!("{claims_https} -H 'Host: shop.example'")),
         "6.6.6.6 https 443"
     );
     web1.put_file(
@@ -203,12 +206,12 @@ fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
 }
 
 /// Lines that people add, and that baton's site has defaults for.
-const OWN_LINES: &str = "proxy_read_timeout 2s; proxy_buffering off; gzip on; proxy_buffer_size 128k; proxy_buffers 4 256k; proxy_busy_buffers_size 256k;
+const CUSTOM_SNIPPET: &str = "proxy_read_timeout 2s; proxy_buffering off; gzip on; proxy_buffer_size 128k; proxy_buffers 4 256k; proxy_busy_buffers_size 256k;
     proxy_connect_timeout 9s; proxy_http_version 1.1;";
 
 #[test]
-fn a_deadly_request_ends_one_server_and_own_lines_win() {
-    let Some(lab) = start(System::Usual, &["web1", "web2", "lb1"]) else { return };
+fn crashing_request_is_not_retried_and_custom_snippets_override_defaults() {
+    let Some(lab) = start(LabImage::Standard, &["web1", "web2", "lb1"]) else { return };
     let (web1, client, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
     create_domain(&lab);
     client.wait_for("curl -sf https://shop.example");
@@ -216,11 +219,11 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     // Without its node, nginx keeps a server that refuses connections, and no default gives way to a person's line.
     lb1.output("systemctl stop baton");
     web1.output("systemctl stop baton baton-web");
-    let [page, form] =
-        ["c $U/a", "c -d a=1 $U/a"].map(|line| Way("", "http://web2:8000").shell(client, line));
-    for way in DOMAIN {
+    let [page, form] = ["c $U/a", "c -d a=1 $U/a"]
+        .map(|line| ClientRoute("", "http://web2:8000").shell(client, line));
+    for route in VIA_DOMAIN {
         assert_eq!(
-            way.shell(client, "c $U/a $U/a; c -d a=1 $U/a $U/a"),
+            route.shell(client, "c $U/a $U/a; c -d a=1 $U/a $U/a"),
             page.repeat(2) + &form.repeat(2)
         );
     }
@@ -234,8 +237,8 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     baton_tests::mesh::wait("the end of a service", || (survivors() < 2).then_some(()));
     assert_eq!(survivors(), 1);
     for file in ["own.location", "own.conf"] {
-        lb1.put_file(&format!("/etc/nginx/baton-domain/web/{file}"), OWN_LINES);
-        assert!(!say(lb1, "nginx -t", 0).contains("warn"));
+        lb1.put_file(&format!("/etc/nginx/baton-domain/web/{file}"), CUSTOM_SNIPPET);
+        assert!(!run_logged(lb1, "nginx -t", 0).contains("warn"));
     }
 
     web1.output("systemctl start baton");
@@ -248,11 +251,15 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     client.wait_for("curl -sf web1:8000 && curl -sf web2:8000 && baton status | grep ' 2/2 '");
     assert_eq!(statuses(client, "https://shop.example", "'/?do=slow'"), "504");
     let cors = "c -o /dev/null -H 'Origin: a' -w '%{http_code} %header{x-cors}' $U/a";
-    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["200 on"; 2]);
+    assert_eq!(VIA_DOMAIN.map(|route| route.shell(client, cors)), ["200 on"; 2]);
 
     lb1.output("systemctl stop baton");
     web1.output("systemctl stop baton baton-web");
-    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["200 on"; 2], "after a second attempt");
+    assert_eq!(
+        VIA_DOMAIN.map(|route| route.shell(client, cors)),
+        ["200 on"; 2],
+        "after a second attempt"
+    );
     web1.output("systemctl start baton-web baton");
     client.wait_for("curl -sf web1:8000");
     lb1.output("systemctl start baton");
@@ -264,7 +271,7 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     client.wait_for(
         "curl -s --http1.1 -o /dev/null -w '%{http_code}' https://shop.example/private | grep 403",
     );
-    let refused = DOMAIN[0].shell(client, "c $U/private");
-    assert_eq!(refused, ALONE.shell(client, "c $U/403"), "the service has got the closed path");
+    let rejected = VIA_DOMAIN[0].shell(client, "c $U/private");
+    assert_eq!(rejected, DIRECT.shell(client, "c $U/403"), "the service has got the closed path");
     lb1.output("nginx -t");
 }

@@ -1,42 +1,45 @@
 //! Static files, and the rules of a site that travel with its release.
 
-use baton_tests::lab::{Server, System};
+use baton_tests::lab::{LabImage, LabServer};
 
-use super::{CERTIFICATE, create, say, start, statuses};
+use super::{CERTIFICATE, create_group, run_logged, start, statuses};
 
-const FILES: &str = "mkdir -p site/{dist/{blog,docs,images,drafts},media} && cd site && echo top >index.html && echo key >deploy.key && cd dist && \
+const CREATE_FILES: &str = "mkdir -p site/{dist/{blog,docs,images,drafts},media} && cd site && echo top >index.html && echo key >deploy.key && cd dist && \
     echo home >index.html && echo list >blog.html && echo post >blog/first.html && echo docs >docs/index.html && echo draft >'drafts/a b.html' && \
     echo plan >plan.html && echo 'export {}' >worker.mjs && touch app.webmanifest images/a.avif && seq 2000 >app.js";
 
 #[track_caller]
-fn deploy(server: &Server, rules: &str, code: i32) -> String {
+fn deploy(server: &LabServer, rules: &str, code: i32) -> String {
     server.put_file(
         "/root/site/baton.toml",
         format!(
             "service = 'site'\n[files]\n{rules}\n[ready]\nhttp = 'http://127.0.0.1:${{port}}/'\n"
         ),
     );
-    say(server, "baton deploy ./site", code)
+    run_logged(server, "baton deploy ./site", code)
 }
 
 #[test]
-fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a_new_server() {
-    let Some(lab) = start(System::Usual, &["web1", "web2", "lb1"]) else { return };
+fn static_site_follows_its_release_rules_after_rollback_and_on_a_new_server() {
+    let Some(lab) = start(LabImage::Standard, &["web1", "web2", "lb1"]) else { return };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     let get = |arguments: &str| lb1.output(&format!("cd /tmp; curl -sL {arguments}"));
-    create(
+    create_group(
         &lab,
         "web",
         &format!(
             "--kind static --servers web1 --port 8000 --persist media --balancer lb1 --domain shop.example {CERTIFICATE}"
         ),
     );
-    web1.output(FILES);
+    web1.output(CREATE_FILES);
     assert!(deploy(web1, "", 0).contains("become public, and look private: deploy.key"));
     assert_eq!(get("web1:8000/"), "top");
 
-    let said = deploy(web1, "root = 'dist'\nclosed = ['drafts']", 0);
-    assert!(said.contains("Write \"dist/drafts\"") && !said.contains("look private"), "{said}");
+    let output = deploy(web1, "root = 'dist'\nclosed = ['drafts']", 0);
+    assert!(
+        output.contains("Write \"dist/drafts\"") && !output.contains("look private"),
+        "{output}"
+    );
     lb1.wait_for("curl -sf https://shop.example | grep home");
     for site in
         ["http://web1:8000", "--http1.1 https://shop.example", "--http2 https://shop.example"]
@@ -63,12 +66,12 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
     }
 
     web1.output("ln -s dist site/link && echo upload >site/media/a.html");
-    for (rules, words) in [
+    for (rules, expected) in [
         ("root = 'link'", "is a link"),
         ("root = 'media'", "persist keeps media"),
         ("fallback = 'a.html'", "not in the release"),
     ] {
-        assert!(deploy(web1, rules, 2).contains(words), "{rules}");
+        assert!(deploy(web1, rules, 2).contains(expected), "{rules}");
     }
     let paths = "/drafts/a%20b /Drafts/a%20b.html /blog/../drafts/a%20b /plan /plan.html /blog /users/ann.lee /images /missing.js";
     deploy(
@@ -82,7 +85,11 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
     );
     assert_eq!(get("web1:8000/users/7?tab=1"), "home");
 
-    say(web1, "baton rollback && baton group create web --servers web2 --separate-files --yes", 0);
+    run_logged(
+        web1,
+        "baton rollback && baton group create web --servers web2 --separate-files --yes",
+        0,
+    );
     for server in ["web1", "web2"] {
         assert_eq!(
             statuses(lb1, &format!("--path-as-is {server}:8000"), paths),
@@ -91,7 +98,7 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
     }
     let own = "gzip off; expires 1h; index index.htm; location / { try_files $uri /blog.html; } location = /a { return 204; }";
     web1.put_file("/etc/nginx/baton-site/web/own.conf", own);
-    assert!(!say(web1, "nginx -t && systemctl reload nginx", 0).contains("warn"));
+    assert!(!run_logged(web1, "nginx -t && systemctl reload nginx", 0).contains("warn"));
     lb1.wait_for("curl -s web1:8000/missing | grep list");
     assert_eq!(statuses(lb1, "web1:8000", "/a /plan.html"), "204 403");
 
@@ -101,10 +108,10 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
 }
 
 #[test]
-fn a_page_that_is_loading_during_a_switch_gets_its_script_and_a_closed_one_stays_closed() {
-    let Some(lab) = start(System::Usual, &["web1", "lb1"]) else { return };
+fn page_loading_during_a_switch_gets_its_old_script_unless_that_is_closed() {
+    let Some(lab) = start(LabImage::Standard, &["web1", "lb1"]) else { return };
     let web1 = &lab["web1"];
-    create(&lab, "web", "--kind static --servers web1 --port 8000");
+    create_group(&lab, "web", "--kind static --servers web1 --port 8000");
     // Returns the status of the old script at the first sight of the new page.
     let switch = |[old, new]: [u8; 2], rules: &str| {
         web1.output(&format!(

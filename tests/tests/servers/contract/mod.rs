@@ -7,18 +7,18 @@ mod rollouts;
 
 use std::process::Command;
 
-use baton_tests::lab::{Lab, Server, System};
-use baton_tests::programs::run;
+use baton_tests::binaries::run;
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
 /// Option that gives a group the certificate of the lab.
 pub(crate) const CERTIFICATE: &str = "--certificate /srv/tls/chain.pem,/srv/tls/key.pem";
 
 /// Gives each machine a certificate for `*.shop.example`, and lets these names lead to `lb1`.
-pub(crate) fn name_sites(lab: &Lab) {
+pub(crate) fn set_up_names_and_certificate(lab: &Lab) {
     let directory = tempfile::tempdir().unwrap();
     let make = "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
                 -addext 'subjectAltName=DNS:shop.example,DNS:*.shop.example' -keyout key.pem -out chain.pem";
-    run(Command::new("sh").args(["-c", make]).current_dir(&directory)).code(0);
+    run(Command::new("sh").args(["-c", make]).current_dir(&directory)).assert_code(0);
     for server in lab.servers() {
         server.copy_files(directory.path(), "/srv/tls");
         let names = "shop.example php.shop.example files.shop.example other.shop.example";
@@ -30,27 +30,27 @@ pub(crate) fn name_sites(lab: &Lab) {
 }
 
 /// Starts a mesh with the witness `lb1`. Root on `web1` can log in everywhere.
-fn start(system: System, names: &[&str]) -> Option<Lab> {
+fn start(system: LabImage, names: &[&str]) -> Option<Lab> {
     let lab = Lab::start_with(system, names.iter().copied())?;
     lab.install_baton();
     lab.allow_ssh("web1");
     lab.form_mesh();
-    name_sites(&lab);
+    set_up_names_and_certificate(&lab);
     Some(lab)
 }
 
 /// Runs a line on a server, and returns all output. The line must end with this exit code.
 #[track_caller]
-fn say(server: &Server, line: &str, code: i32) -> String {
-    let said = server.shell(&format!("({line}) 2>&1")).code(code).stdout;
-    println!("$ {line}\n{said}");
-    said
+fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
+    let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
+    println!("$ {line}\n{output}");
+    output
 }
 
 /// Creates a group whose servers are quickly proven.
 #[track_caller]
-fn create(lab: &Lab, group: &str, options: &str) {
-    say(
+fn create_group(lab: &Lab, group: &str, options: &str) {
+    run_logged(
         &lab["web1"],
         &format!(
             "baton group create {group} {options} --yes && baton group set {group} --min-healthy 1s"
@@ -60,6 +60,6 @@ fn create(lab: &Lab, group: &str, options: &str) {
 }
 
 /// Returns the status for each of these paths below an address.
-fn statuses(client: &Server, address: &str, paths: &str) -> String {
+fn statuses(client: &LabServer, address: &str, paths: &str) -> String {
     client.output(&format!("for path in {paths}; do curl -sm 20 -o /dev/null -w '%{{http_code}}\\n' {address}$path; done | xargs"))
 }

@@ -1,8 +1,8 @@
 //! Files that a PHP site keeps closed.
 
-use baton_tests::lab::System;
+use baton_tests::lab::LabImage;
 
-use super::{create, say, start, statuses};
+use super::{create_group, run_logged, start, statuses};
 
 /// Debian's package has links to the places of the system, and the project gets the files.
 const ROUNDCUBE: &str = "apt-get download -qq roundcube-core && dpkg-deb -x roundcube-core*.deb ../deb && rm *.deb && \
@@ -10,22 +10,22 @@ const ROUNDCUBE: &str = "apt-get download -qq roundcube-core && dpkg-deb -x roun
     cp ../deb/etc/roundcube/htaccess .htaccess && find . -type l \\( -lname '/*' -o -lname '../../../*' -o ! -exec test -e {} \\; \\) -delete";
 
 #[test]
-fn roundcube_keeps_its_private_directories_closed_also_on_an_added_server() {
-    let Some(lab) = start(System::Applications, &["web1", "web2", "lb1"]) else { return };
+fn roundcube_private_directories_stay_closed_even_on_an_added_server() {
+    let Some(lab) = start(LabImage::Applications, &["web1", "web2", "lb1"]) else { return };
     let (web1, client) = (&lab["web1"], &lab["lb1"]);
     web1.fetch(ROUNDCUBE, "/root/mail");
     web1.output("cd mail && mkdir vendor && echo '<?php if (get_included_files()[0] == __FILE__) echo 1;' >vendor/autoload.php && echo mail >temp/attachment && echo ok >public_html/up.txt");
-    say(web1, "cd mail && baton new && cat baton.toml", 0);
+    run_logged(web1, "cd mail && baton new && cat baton.toml", 0);
     // Without a database and a mail server, Roundcube has no page that works.
     web1.output("sed -i 's|port}/\"|port}/up.txt\"\\npages = []|' mail/baton.toml");
-    create(
+    create_group(
         &lab,
         "web",
         "--kind php --servers web1 --port 8000 --persist public_html/uploads --separate-files",
     );
-    let said = say(web1, "baton deploy ./mail", 0);
-    assert!(!said.contains("anybody can read") && !said.contains("look private"), "{said}");
-    say(web1, "baton group create web --servers web2 --yes", 0);
+    let output = run_logged(web1, "baton deploy ./mail", 0);
+    assert!(!output.contains("anybody can read") && !output.contains("look private"), "{output}");
+    run_logged(web1, "baton group create web --servers web2 --yes", 0);
 
     // Each path that names no file leads to index.php.
     let private = ["temp/attachment", "bin/update.sh", "vendor/autoload.php", "composer.json"];
@@ -33,11 +33,11 @@ fn roundcube_keeps_its_private_directories_closed_also_on_an_added_server() {
         for (server, path) in
             ["web1", "web2"].into_iter().flat_map(|server| private.map(|path| (server, path)))
         {
-            let (answer, file) = (
+            let (response, file) = (
                 client.output(&format!("curl -s {server}:8000/{path}")),
                 web1.output(&format!("cat mail/{path}")),
             );
-            assert!(answer != file && answer != "1", "{server} sends {path}");
+            assert!(response != file && response != "1", "{server} sends {path}");
         }
     };
     assert_closed();
@@ -45,7 +45,7 @@ fn roundcube_keeps_its_private_directories_closed_also_on_an_added_server() {
 
     // With the whole project for a root, `closed` and the site's own rules do the work.
     web1.output("cd mail && sed -i '/^root/s/public_html/./; s|/up.txt|/public_html&|' baton.toml && touch dump.sql.gz index.php.bak docker-compose.yml a.PHP a.phtml");
-    say(web1, "baton deploy ./mail", 0);
+    run_logged(web1, "baton deploy ./mail", 0);
     assert_closed();
     let paths = "/temp/attachment /bin/update.sh /vendor/autoload.php /dump.sql.gz /index.php.bak /docker-compose.yml /a.PHP /a.phtml";
     assert_eq!(statuses(client, "web2:8000", paths), ["403"; 8].join(" "));

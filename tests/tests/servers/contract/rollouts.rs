@@ -1,8 +1,8 @@
 //! Files of a page while two releases serve.
 
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 
-use super::{CERTIFICATE, create, say, start, statuses};
+use super::{CERTIFICATE, create_group, run_logged, start, statuses};
 
 /// Opens the page again and again, and asks for its files after a pause, as a browser does.
 const BROWSER: &str = r#"for _ in $(seq 1500); do
@@ -22,7 +22,7 @@ fn deploy(lab: &Lab, version: &str) -> String {
         "cd shop/www && rm -rf built && mkdir built && echo 'p {{}}' | tee built/{version}.css built/{version}.js && \
          echo '<link rel=stylesheet href=\"/built/{version}.css\"><script src=\"/built/{version}.js\"></script>' >index.html"
     ));
-    say(
+    run_logged(
         web1,
         &format!(
             "cd shop && podman build -q --network host -t shop:{version} . && baton deploy . --image shop:{version}"
@@ -32,26 +32,29 @@ fn deploy(lab: &Lab, version: &str) -> String {
 }
 
 #[test]
-fn no_page_of_an_image_lacks_its_files_in_an_update_and_a_rollback() {
-    let Some(lab) = start(System::Usual, &["web1", "web2", "lb1"]) else { return };
+fn container_assets_stay_available_during_update_and_rollback() {
+    let Some(lab) = start(LabImage::Standard, &["web1", "web2", "lb1"]) else { return };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     lab.servers()[..2].iter().for_each(|server| server.start_engine("podman", true));
-    create(
+    create_group(
         &lab,
         "web",
         &format!(
             "--kind podman --servers web1,web2 --port 8000 --balancer lb1 --domain shop.example {CERTIFICATE}"
         ),
     );
-    say(web1, "baton group set web --min-healthy 5s", 0);
+    run_logged(web1, "baton group set web --min-healthy 5s", 0);
     deploy(&lab, "v1");
     lb1.put_file("/root/browser", BROWSER);
     lb1.wait_for("curl -sf https://shop.example");
     lb1.output("systemd-run --unit browser -E HOME=/root sh /root/browser https://shop.example");
 
-    let said = deploy(&lab, "v2");
-    assert!(!said.contains("lack their files") && said.contains("failed requests: 0 of"), "{said}");
-    say(web1, "baton rollback", 0);
+    let output = deploy(&lab, "v2");
+    assert!(
+        !output.contains("lack their files") && output.contains("failed requests: 0 of"),
+        "{output}"
+    );
+    run_logged(web1, "baton rollback", 0);
     let seen = lb1.output("systemctl stop browser && sort statuses | uniq -c");
     assert!(seen.ends_with(" 200") && seen.lines().count() == 1, "{seen}");
     assert!(
@@ -60,6 +63,6 @@ fn no_page_of_an_image_lacks_its_files_in_an_update_and_a_rollback() {
     assert_eq!(statuses(lb1, "https://shop.example", "/built/v1.css /built/v2.css"), "200 404");
 
     // A person's own site cannot do that, so the deployment names the cure.
-    say(web1, "baton group set web --domain none --yes --min-healthy 1s", 0);
+    run_logged(web1, "baton group set web --domain none --yes --min-healthy 1s", 0);
     assert!(deploy(&lab, "v3").contains("let baton write the site, with --domain"));
 }

@@ -1,11 +1,11 @@
 //! An admin's files in the home of a group's builds outlast each removal of the caches.
 
-use baton_tests::lab::System;
+use baton_tests::lab::LabImage;
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{READY, open_witness, with_key};
-use crate::groups::{from_laptop, typed};
-use crate::laptop::assert_has;
+use super::{READY, enable_remote_on_witness, with_key};
+use crate::groups::{run_on_laptop, start_with_laptop};
+use crate::laptop::assert_contains_all;
 
 /// Project whose page has the settings and the cache that its build has seen. The build waits while the server has the file `/srv/hold`.
 const RELEASE: &str = r#"service = "shop"
@@ -18,19 +18,19 @@ run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
 const HOME: &str = "/var/cache/baton/web";
 
 #[test]
-fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn admin_files_and_mounts_in_the_build_home_survive_cache_clearing() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
     laptop.put_in_project("baton.toml", &[RELEASE, READY].concat());
-    open_witness(&lab);
-    typed(
+    enable_remote_on_witness(&lab);
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1 --port 8000 && baton group set web --min-healthy 1s --allow-downtime",
         0,
     );
-    typed(&lab, "baton key new robot --service shop --deploy web >~/robot.key", 0);
+    run_on_laptop(&lab, "baton key new robot --service shop --deploy web >~/robot.key", 0);
     let deploy = |source: &str, command: &str, code| {
-        typed(&lab, &format!("echo {source} >source && {command}"), code)
+        run_on_laptop(&lab, &format!("echo {source} >source && {command}"), code)
     };
     let page = || web.output("curl -sf localhost:8000");
     let has_all =
@@ -50,8 +50,8 @@ fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
     assert_eq!(page(), "mirror key two");
     has_all();
 
-    typed(&lab, "baton key remove robot", 0);
-    assert_has(
+    run_on_laptop(&lab, "baton key remove robot", 0);
+    assert_contains_all(
         &deploy("three", "baton deploy", 0),
         &["uses no cache", "web/disk is a mount point"],
     );
@@ -61,9 +61,9 @@ fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
 
     // The Ctrl-C of a second laptop command leaves the build to the first.
     web.output("touch /srv/hold");
-    let mut first = laptop.typing("echo five >source && exec baton deploy").spawn().unwrap();
+    let mut first = laptop.user_command("echo five >source && exec baton deploy").spawn().unwrap();
     web.wait_for(&format!("grep -qx five {HOME}/.m2/repository/builds"));
-    typed(
+    run_on_laptop(
         &lab,
         "timeout -s INT 600 baton deploy >~/second 2>&1 & until grep -q 'this one watches' ~/second; do sleep 0.1; done; kill -INT $!; ! wait $!",
         0,
@@ -71,7 +71,7 @@ fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
     web.output("rm /srv/hold");
     assert!(first.wait().unwrap().success());
 
-    assert_has(&typed(&lab, "baton group remove web --yes", 0), &["web/.npmrc"]);
+    assert_contains_all(&run_on_laptop(&lab, "baton group remove web --yes", 0), &["web/.npmrc"]);
     has_all();
     web.output(&format!("test ! -e {HOME}/.m2/repository && dpkg --purge baton"));
     has_all();

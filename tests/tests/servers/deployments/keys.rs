@@ -1,11 +1,11 @@
 //! Jobs of a key: lost connections, Ctrl-C, and revocation.
 
-use baton_tests::lab::System;
+use baton_tests::lab::LabImage;
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{READY, commit, open_witness, with_key};
-use crate::groups::{from_laptop, typed};
-use crate::laptop::assert_has;
+use super::{READY, commit, enable_remote_on_witness, with_key};
+use crate::groups::{run_on_laptop, start_with_laptop};
+use crate::laptop::assert_contains_all;
 
 /// Project whose build waits while the server has the file `/srv/hold`. Its page lists all builds that its cache has seen.
 const RELEASE: &str = r#"service = "shop"
@@ -14,17 +14,17 @@ run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
 "#;
 
 #[test]
-fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn job_survives_a_lost_connection_and_stops_on_ctrl_c_or_key_revocation() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     let (laptop, web2) = (&lab[LAPTOP], &lab["web2"]);
     laptop.put_in_project("baton.toml", &[RELEASE, READY].concat());
-    open_witness(&lab);
-    typed(
+    enable_remote_on_witness(&lab);
+    run_on_laptop(
         &lab,
         "git init -q && baton group create web --servers web2 --port 8000 && baton group set web --min-healthy 1s --allow-downtime",
         0,
     );
-    typed(
+    run_on_laptop(
         &lab,
         "for name in robot next; do baton key new $name --service shop --deploy web >~/$name.key; done",
         0,
@@ -34,7 +34,7 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     let begin = |source: &str| {
         web2.output("touch /srv/hold");
         let line = format!("{} && echo $$ >~/pid && exec env {deploy}", commit(source));
-        let command = laptop.typing(&line).spawn().unwrap();
+        let command = laptop.user_command(&line).spawn().unwrap();
         web2.wait_for(&format!("grep -qx {source} /var/cache/baton/web/builds"));
         command
     };
@@ -45,14 +45,14 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     laptop.output("kill -KILL $(cat ~ann/pid)");
     command.wait().unwrap();
     web2.output("rm /srv/hold");
-    typed(&lab, &format!("{} && baton deploy && git checkout -q HEAD~", commit("two")), 0);
+    run_on_laptop(&lab, &format!("{} && baton deploy && git checkout -q HEAD~", commit("two")), 0);
     assert_eq!(page(), "one two");
-    assert_has(
-        &typed(&lab, &deploy, 0),
+    assert_contains_all(
+        &run_on_laptop(&lab, &deploy, 0),
         &["an earlier command has begun this build", "done: 1 of 1"],
     );
     assert_eq!(page(), "one");
-    assert_has(&typed(&lab, "baton audit | tail -n 4", 0), &["robot"]);
+    assert_contains_all(&run_on_laptop(&lab, "baton audit | tail -n 4", 0), &["robot"]);
 
     // The command outlasts a restart of both daemons on its way.
     let mut command = begin("three");
@@ -65,10 +65,10 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     // A second command only watches.
     let mut command = begin("watched");
     let interrupted = "timeout -s INT 600 env {} >~/second 2>&1 & until grep -q 'this one watches' ~/second; do sleep 0.1; done; kill -INT $!; ! wait $!";
-    typed(&lab, &interrupted.replace("{}", &deploy), 0);
+    run_on_laptop(&lab, &interrupted.replace("{}", &deploy), 0);
     web2.output("rm /srv/hold");
     assert!(command.wait().unwrap().success());
-    typed(&lab, "git reset -q --hard HEAD~", 0);
+    run_on_laptop(&lab, "git reset -q --hard HEAD~", 0);
 
     for signal in ["INT", "TERM"] {
         let mut command = begin(signal);
@@ -78,31 +78,34 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     }
 
     web2.output("rm /srv/hold");
-    typed(
+    run_on_laptop(
         &lab,
         "git reset -q --hard HEAD~2 && cp -r . ~/other && cd ~/other && sed -i s/shop/bank/ baton.toml",
         0,
     );
-    assert_has(&typed(&lab, &format!("cd ~/other && {deploy}"), 2), &["not of bank"]);
+    assert_contains_all(
+        &run_on_laptop(&lab, &format!("cd ~/other && {deploy}"), 2),
+        &["not of bank"],
+    );
 
     let mut command = begin("revoked");
-    typed(&lab, "baton key remove robot", 0);
+    run_on_laptop(&lab, "baton key remove robot", 0);
     assert!(!command.wait().unwrap().success());
     web2.wait_for(no_build);
     web2.output("rm /srv/hold");
-    assert_has(&typed(&lab, "baton rollback", 2), &["revoked"]);
+    assert_contains_all(&run_on_laptop(&lab, "baton rollback", 2), &["revoked"]);
     // Neither the key's release of this commit nor its cache is used again.
-    typed(&lab, &format!("git reset -q --hard HEAD~ && {} deploy", with_key("next")), 0);
+    run_on_laptop(&lab, &format!("git reset -q --hard HEAD~ && {} deploy", with_key("next")), 0);
     assert_eq!(page(), "three");
 
     // A hotfix overtakes a build, by another server.
-    typed(
+    run_on_laptop(
         &lab,
         "cp ~/next.key ~/robot.key && mkdir ~/fix && cp baton.toml ~/fix && echo fix >~/fix/index.html",
         0,
     );
     let mut command = begin("slow");
-    typed(&lab, "baton deploy ~/fix", 0);
+    run_on_laptop(&lab, "baton deploy ~/fix", 0);
     web2.output("rm /srv/hold");
     assert_eq!((command.wait().unwrap().code(), page()), (Some(5), "fix".to_owned()));
 }

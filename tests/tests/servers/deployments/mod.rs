@@ -5,11 +5,11 @@ mod examples;
 mod keys;
 
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 
-use crate::containers::dockerfile::put_base;
-use crate::groups::{from_laptop, typed};
-use crate::laptop::assert_has;
+use crate::containers::dockerfile::import_base_image;
+use crate::groups::{run_on_laptop, start_with_laptop};
+use crate::laptop::assert_contains_all;
 
 /// Projects whose builds turn the file `source` into the front page: the service, the options of its group, and its `baton.toml`.
 /// Commands reach `web1` or the witness `lb1`, and `web3` has no key for releases.
@@ -54,13 +54,13 @@ fn with_key(name: &str) -> String {
     format!("BATON_KEY=$(cat ~/{name}.key) baton --remote lb1")
 }
 
-fn open_witness(lab: &Lab) {
-    typed(lab, "baton --ssh dev@lb1 config set remote_listen 0.0.0.0:7402", 0);
+fn enable_remote_on_witness(lab: &Lab) {
+    run_on_laptop(lab, "baton --ssh dev@lb1 config set remote_listen 0.0.0.0:7402", 0);
 }
 
 #[test]
-fn a_command_a_dockerfile_and_a_site_are_built_by_ssh_by_a_key_and_by_a_push() {
-    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+fn each_kind_of_project_builds_over_ssh_with_a_key_and_on_push() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &["web3"]) else { return };
     let (laptop, web1, lb1) = (&lab[LAPTOP], &lab["web1"], &lab["lb1"]);
     if !lb1.put_mirror(&["nodejs=24"]) {
         return;
@@ -70,17 +70,17 @@ fn a_command_a_dockerfile_and_a_site_are_built_by_ssh_by_a_key_and_by_a_push() {
     );
     web1.output("rm /usr/bin/node && git config --global safe.directory '*'");
     lab["web2"].start_engine("podman", true);
-    put_base(&lab["web2"], "podman");
+    import_base_image(&lab["web2"], "podman");
     lab["web3"].install_package(&baton_tests::package::uncompressed_package());
-    typed(&lab, "baton token | baton --ssh dev@web3 join", 0);
-    open_witness(&lab);
+    run_on_laptop(&lab, "baton token | baton --ssh dev@web3 join", 0);
+    enable_remote_on_witness(&lab);
     laptop.put_in_project("image/Dockerfile", DOCKERFILE);
     for (service, options, definition) in PROJECTS {
         laptop.put_in_project(
             &format!("{service}/baton.toml"),
             &format!("service = '{service}'\n{definition}\n{READY}\n"),
         );
-        typed(
+        run_on_laptop(
             &lab,
             &format!(
                 "baton group create {service}s {options} --yes && baton group set {service}s --service {service} --min-healthy 1s --allow-downtime"
@@ -88,15 +88,16 @@ fn a_command_a_dockerfile_and_a_site_are_built_by_ssh_by_a_key_and_by_a_push() {
             0,
         );
     }
-    typed(
+    run_on_laptop(
         &lab,
         r"cd app && printf 'MAMBA_CHANNEL_ALIAS=http://lb1:81\nMICROMAMBA_URL=http://lb1:81/micromamba\n' | baton env import --build=only",
         0,
     );
 
     // No command names a group or the server that builds.
-    let each_way = |service: &str, server: &str| {
-        let inside = |line: &str, code| typed(&lab, &format!("cd {service} && {line}"), code);
+    let deploy_each_way = |service: &str, server: &str| {
+        let inside =
+            |line: &str, code| run_on_laptop(&lab, &format!("cd {service} && {line}"), code);
         let page = format!("curl -sf {server}:8000");
         inside(&format!("git init -qb main && {} && baton deploy", commit("ssh")), 0);
         assert_eq!(lb1.output(&page), "built ssh");
@@ -107,8 +108,8 @@ fn a_command_a_dockerfile_and_a_site_are_built_by_ssh_by_a_key_and_by_a_push() {
         let deploy = format!("{} deploy", with_key(service));
         inside(&format!("{} && {new_key}", commit("key")), 0);
         if service == "image" {
-            assert_has(&inside(&deploy, 2), &["--deploy images --dockerfile"]);
-            assert_has(&inside(&format!("{new_key} --dockerfile"), 0), &["as root"]);
+            assert_contains_all(&inside(&deploy, 2), &["--deploy images --dockerfile"]);
+            assert_contains_all(&inside(&format!("{new_key} --dockerfile"), 0), &["as root"]);
         }
         inside(&deploy, 0);
         assert_eq!(lb1.output(&page), "built key");
@@ -126,12 +127,15 @@ fn a_command_a_dockerfile_and_a_site_are_built_by_ssh_by_a_key_and_by_a_push() {
     };
     std::thread::scope(|scope| {
         for ((service, ..), server) in PROJECTS.into_iter().zip(["web1", "web2", "web3"]) {
-            scope.spawn(move || each_way(service, server));
+            scope.spawn(move || deploy_each_way(service, server));
         }
     });
     lb1.output("! curl -sf web3:8000/source");
     let again =
         "cd site && baton rollback && baton --ssh dev@web1 follow git+file:///home/dev/site#main";
-    assert_has(&typed(&lab, again, 0), &["is not deployed again: sites has gone on"]);
+    assert_contains_all(
+        &run_on_laptop(&lab, again, 0),
+        &["is not deployed again: sites has gone on"],
+    );
     web1.wait_for("baton status | grep 'is not deployed again'");
 }

@@ -1,6 +1,6 @@
 //! A group as one document: each setting changes and goes while users come.
 
-mod fronts;
+mod frontends;
 mod in_service;
 mod newcomers;
 mod sites;
@@ -10,7 +10,7 @@ mod troubles;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -31,24 +31,28 @@ require("http").createServer((request, answer) => request.resume().on("end", () 
 /// Starts these servers in a mesh, and a laptop with the project. `shop.example` leads to the first one.
 pub(crate) fn start(servers: &[&str]) -> Option<Lab> {
     let lab = Lab::start([LAPTOP].iter().chain(servers).copied())?;
-    let laptop = lab.set_up_laptop_and(servers);
+    let laptop = lab.set_up_laptop_with_servers(servers);
     lab.start_authority(90 * 24 * 3600);
-    lab.lead("shop.example", &servers[..1]);
+    lab.point_domain("shop.example", &servers[..1]);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("shop.js", SHOP);
-    typed(&lab, &format!("baton init acme --with dev@{} >~/init.log", servers.join(",dev@")), 0);
+    run_on_laptop(
+        &lab,
+        &format!("baton init acme --with dev@{} >~/init.log", servers.join(",dev@")),
+        0,
+    );
     Some(lab)
 }
 
-fn create(lab: &Lab, group: &str, options: &str) {
-    typed(
+fn create_and_deploy(lab: &Lab, group: &str, options: &str) {
+    run_on_laptop(
         lab,
         &format!(
             "baton group create {group} {options} --yes >~/create.log 2>&1 || {{ cat ~/create.log; false; }}"
         ),
         0,
     );
-    typed(
+    run_on_laptop(
         lab,
         &format!(
             "baton group set {group} --min-healthy 1s && baton deploy -g {group} --version {group}"
@@ -59,8 +63,8 @@ fn create(lab: &Lab, group: &str, options: &str) {
 
 /// Prints the document of `web`, edits it with a script of sed, and applies it.
 #[track_caller]
-fn apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
-    typed(
+fn edit_and_apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
+    run_on_laptop(
         lab,
         &format!(
             "baton group show web | sed -E '{script}' >~/web.toml && baton group apply ~/web.toml {options}"
@@ -71,12 +75,14 @@ fn apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
 
 /// Users who send GET and POST, each on a new connection, for ten minutes at most.
 pub(crate) fn start_users(lab: &Lab, address: &str) {
-    let ask = format!(
+    let request = format!(
         "curl -sSk --http1.1 -H Connection:close --max-time 20 --rate 10/s -w '\\n' '{address}?[1-10]'"
     );
     lab[LAPTOP].put_file(
         "/tmp/users",
-        format!("until [ -e /tmp/stop ]; do {ask}; {ask} -d order; done >/tmp/answers 2>&1"),
+        format!(
+            "until [ -e /tmp/stop ]; do {request}; {request} -d order; done >/tmp/answers 2>&1"
+        ),
     );
     lab[LAPTOP].output("rm -f /tmp/stop /tmp/answers && systemd-run --collect --unit=users -p RuntimeMaxSec=600 sh /tmp/users");
     lab[LAPTOP].wait_for("grep -q ok /tmp/answers");
@@ -93,13 +99,13 @@ pub(crate) fn assert_all_were_served(lab: &Lab) {
 }
 
 /// Returns the different answers that users get now.
-pub(crate) fn answers(lab: &Lab, address: &str) -> String {
+pub(crate) fn distinct_responses(lab: &Lab, address: &str) -> String {
     lab[LAPTOP].output(&format!(
         "curl -sS --http1.1 -H Connection:close -w '\\n' '{address}?[1-24]' | sort -u | paste -sd,"
     ))
 }
 
 #[track_caller]
-fn assert_well(lab: &Lab) {
+fn assert_healthy(lab: &Lab) {
     lab["web1"].wait_for("baton status | tee /dev/stderr | grep '^All is well'");
 }

@@ -6,25 +6,26 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use baton_tests::binaries::run;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::uncompressed_package;
-use baton_tests::programs::run;
 use baton_tests::skip::skip;
 
-use super::{assert_well, start};
-use crate::ansible::{Controller, SCRIPT};
-use crate::groups::typed;
+use super::{assert_healthy, start};
+use crate::ansible::{AnsibleController, SCRIPT};
+use crate::groups::run_on_laptop;
 
 const INTEGRATIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations");
 
 const SERVERS: [&str; 3] = ["lb1", "web1", "web2"];
 
 /// Lets a tool make the group and add a server. `converge` runs it on all servers, and returns whether it has changed anything.
-fn follow(converge: impl Fn(&Controller<'_>, &str) -> bool) {
+fn check_tool_converges(converge: impl Fn(&AnsibleController<'_>, &str) -> bool) {
     let Some(lab) = start(&SERVERS) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let controller = Controller { lab: &lab, directory: directory.path(), begun: Instant::now() };
+    let controller =
+        AnsibleController { lab: &lab, directory: directory.path(), started: Instant::now() };
     lab.allow_ssh("web1");
     controller.prepare(&uncompressed_package());
     lab["web1"].output("rm .ssh/id_ed25519");
@@ -34,16 +35,16 @@ fn follow(converge: impl Fn(&Controller<'_>, &str) -> bool) {
         )
     };
     assert!(converge(&controller, &document(r#""web1""#)));
-    typed(&lab, "rm * && echo hello >index.html && baton new && baton deploy", 0);
+    run_on_laptop(&lab, "rm * && echo hello >index.html && baton new && baton deploy", 0);
     let grown = document(r#""web1", "web2""#);
     assert!(converge(&controller, &grown));
     assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/ web2:8000"), "hello\nhello");
     assert!(!converge(&controller, &grown), "the second run changes something");
-    assert_well(&lab);
+    assert_healthy(&lab);
 }
 
 /// Returns a command whose `baton` is that of a server.
-fn beside(lab: &Lab, directory: &Path, server: &str, line: &str) -> Command {
+fn shell_with_remote_baton(lab: &Lab, directory: &Path, server: &str, line: &str) -> Command {
     let (here, address) = (directory.display(), lab[server].address);
     let ssh = format!(
         "#!/bin/sh\nexec ssh -i {here}/id_ed25519 -o HostKeyAlias={server} -o UserKnownHostsFile={here}/known_hosts root@{address} baton \"$@\"\n"
@@ -60,14 +61,21 @@ fn beside(lab: &Lab, directory: &Path, server: &str, line: &str) -> Command {
 }
 
 /// Runs the `role` on each server, and then the `group` on the first one. Returns all output.
-fn on_each(controller: &Controller<'_>, line: &str, role: &str, group: &str) -> String {
+fn run_on_each_server(
+    controller: &AnsibleController<'_>,
+    line: &str,
+    role: &str,
+    group: &str,
+) -> String {
     let runs = SERVERS.map(|server| (server, role)).into_iter().chain([(SERVERS[0], group)]);
-    let said = String::from_iter(runs.map(|(server, code)| {
+    let output = String::from_iter(runs.map(|(server, code)| {
         controller.write("code", &code.replace("\": ", "\" => "));
-        run(&mut beside(controller.lab, controller.directory, server, line)).code(0).stdout
+        run(&mut shell_with_remote_baton(controller.lab, controller.directory, server, line))
+            .assert_code(0)
+            .stdout
     }));
-    println!("{said}");
-    said
+    println!("{output}");
+    output
 }
 
 #[test]
@@ -75,13 +83,13 @@ fn ansible_makes_a_group_and_adds_a_server() {
     if run(Command::new(SCRIPT).arg("true")).code != 0 {
         return skip("Ansible cannot be installed");
     }
-    follow(|controller, document| {
+    check_tool_converges(|controller, document| {
         let role = format!(
             "{{role: baton.mesh.server, baton_mesh: acme, baton_founder: lb1, baton_package: baton.deb, baton_documents: [{document}]}}"
         );
         let task = format!("{{baton.mesh.group: {{name: web, document: {document}}}}}");
         controller.write("group.yml", &format!("- {{hosts: 'web:balancers', roles: [{role}]}}\n- {{hosts: lb1, gather_facts: false, tasks: [{task}]}}\n"));
-        controller.play(&["group.yml"]).matches("changed=0 ").count() != SERVERS.len()
+        controller.run_playbook(&["group.yml"]).matches("changed=0 ").count() != SERVERS.len()
     });
 }
 
@@ -94,10 +102,10 @@ fn puppet_makes_a_group_and_adds_a_server() {
         "mkdir -p modules && ln -sfn {INTEGRATIONS}/puppet modules/baton && puppet apply --detailed-exitcodes --color=false --facts_terminus=memory \
          --no-report --modulepath=$PWD/modules --{{conf,code,var,log,run,ssl,public}}dir=$PWD -e \"$(cat code)\" || {{ test $? = 2 && echo updated:; }}"
     );
-    follow(|controller, document| {
+    check_tool_converges(|controller, document| {
         let role =
             format!("baton_preparation {{ 'web': ensure => present, document => {document} }}");
-        on_each(
+        run_on_each_server(
             controller,
             &line,
             &role,
@@ -113,9 +121,14 @@ fn chef_makes_a_group_and_adds_a_server() {
         return skip("ruby is missing");
     }
     let line = format!("ruby {INTEGRATIONS}/conformance/run_recipe.rb {INTEGRATIONS}/chef . <code");
-    follow(|controller, document| {
+    check_tool_converges(|controller, document| {
         let role = format!("baton_server('baton') {{ documents [{document}] }}");
-        on_each(controller, &line, &role, &format!("baton_group('web') {{ document({document}) }}"))
-            .contains("updated:")
+        run_on_each_server(
+            controller,
+            &line,
+            &role,
+            &format!("baton_group('web') {{ document({document}) }}"),
+        )
+        .contains("updated:")
     });
 }

@@ -1,52 +1,56 @@
 //! Work on a group while one of its machines is down, or after a lost connection.
 
-use super::{answers, create, start};
-use crate::groups::typed;
-use crate::shop::within;
+use super::{create_and_deploy, distinct_responses, start};
+use crate::groups::run_on_laptop;
+use crate::shop::wait_until;
 
 #[test]
 fn a_server_is_added_while_another_one_is_dead() {
     let Some(mut lab) = start(&["web1", "web2", "web3"]) else { return };
-    create(&lab, "web", "--servers web1,web2 --port 8000 --balancer web1");
+    create_and_deploy(&lab, "web", "--servers web1,web2 --port 8000 --balancer web1");
     lab.add(["web4"]).unwrap();
-    lab.let_laptop_in(&lab["web4"]);
+    lab.authorize_laptop(&lab["web4"]);
     lab["web4"].install_package(&baton_tests::package::uncompressed_package());
     lab["web2"].cut_power();
     lab["web1"].wait_for(
         "baton status | grep '3, 2 connected' && baton status | grep 'no answer from web2'",
     );
-    typed(&lab, "baton server add dev@web4 --yes", 0);
-    assert_eq!(answers(&lab, "http://web1/"), "ok web web1 8000,ok web web4 8000");
+    run_on_laptop(&lab, "baton server add dev@web4 --yes", 0);
+    assert_eq!(distinct_responses(&lab, "http://web1/"), "ok web web1 8000,ok web web4 8000");
 }
 
 #[test]
-fn a_stopped_nginx_of_a_static_site_is_named_first_with_its_fix() {
+fn status_lists_a_stopped_nginx_first_with_its_fix() {
     let Some(lab) = start(&["web1", "web2", "web3"]) else { return };
-    typed(&lab, "echo ok >index.html && printf 'service = \"shop\"\\n[files]\\n' >baton.toml", 0);
-    create(&lab, "web", "--kind static --servers web2 --port 8000 --balancer web1");
+    run_on_laptop(
+        &lab,
+        "echo ok >index.html && printf 'service = \"shop\"\\n[files]\\n' >baton.toml",
+        0,
+    );
+    create_and_deploy(&lab, "web", "--kind static --servers web2 --port 8000 --balancer web1");
     lab["web2"].output("systemctl stop nginx");
-    within(120, "the problem", || {
-        typed(&lab, "sleep 2; baton status", 0).contains("nginx does not run")
+    wait_until(120, "the problem", || {
+        run_on_laptop(&lab, "sleep 2; baton status", 0).contains("nginx does not run")
     });
-    let status = typed(&lab, "baton status", 0);
+    let status = run_on_laptop(&lab, "baton status", 0);
     let first = status.split_once("What needs you\n").unwrap().1.lines().next().unwrap();
-    typed(&lab, first.rsplit_once(": ").unwrap().1, 0);
-    within(120, "the site", || lab["laptop"].shell("curl -sf web1").code == 0);
+    run_on_laptop(&lab, first.rsplit_once(": ").unwrap().1, 0);
+    wait_until(120, "the site", || lab["laptop"].shell("curl -sf web1").code == 0);
 }
 
 #[test]
-fn a_repeated_reboot_takes_up_its_own_request_and_no_other() {
+fn repeated_reboot_resumes_its_own_request_but_not_a_drain() {
     let Some(lab) = start(&["web1", "web2", "web3"]) else { return };
-    create(&lab, "web", "--servers web2,web3 --port 8000 --balancer web1");
-    typed(&lab, "baton drain web3 --reason reboot", 0);
-    typed(&lab, "baton --ssh dev@web3 guard --reboot", 5);
+    create_and_deploy(&lab, "web", "--servers web2,web3 --port 8000 --balancer web1");
+    run_on_laptop(&lab, "baton drain web3 --reason reboot", 0);
+    run_on_laptop(&lab, "baton --ssh dev@web3 guard --reboot", 5);
 
-    let (web2, boot) = (&lab["web2"], lab["web2"].boot());
+    let (web2, boot) = (&lab["web2"], lab["web2"].boot_id());
     web2.output("systemd-run --unit first baton guard --reboot");
     web2.wait_for("baton status | grep 'web2 waits'");
     web2.output(
         "systemctl kill --signal KILL first && systemd-run --unit second baton guard --reboot",
     );
-    typed(&lab, "baton return web3", 0);
-    within(120, "web2 boots", || web2.boot().is_some_and(|now| Some(now) != boot));
+    run_on_laptop(&lab, "baton return web3", 0);
+    wait_until(120, "web2 boots", || web2.boot_id().is_some_and(|now| Some(now) != boot));
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use baton_tests::guide::command;
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
-const DOMAINS: &str = include_str!("../../../../docs/guide/domains.md");
-const PAIRS: &str = include_str!("../../../../docs/guide/two-balancers.md");
+const DOMAINS_GUIDE: &str = include_str!("../../../../docs/guide/domains.md");
+const TWO_BALANCERS_GUIDE: &str = include_str!("../../../../docs/guide/two-balancers.md");
 
 const NINETY_DAYS: u32 = 90 * 24 * 3600;
 
@@ -38,13 +38,13 @@ server.listen(process.argv[2]);
 "#;
 
 /// Starts `web1`, `web2`, these witnesses and a laptop with the project, whose authority gives certificates for so many seconds.
-fn start(witnesses: &[&str], seconds: u32) -> Option<Lab> {
+fn start(witnesses: &[&str], certificate_seconds: u32) -> Option<Lab> {
     let lab = Lab::start([LAPTOP, "web1", "web2"].iter().chain(witnesses).copied())?;
-    let laptop = lab.set_up_laptop_and(&[&["web1", "web2"], witnesses].concat());
-    lab.start_authority(seconds);
+    let laptop = lab.set_up_laptop_with_servers(&[&["web1", "web2"], witnesses].concat());
+    lab.start_authority(certificate_seconds);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("shop.js", SHOP);
-    typed(
+    run_on_laptop(
         &lab,
         &format!(
             "baton init acme --with dev@web1,dev@web2 --witness dev@{}",
@@ -52,24 +52,24 @@ fn start(witnesses: &[&str], seconds: u32) -> Option<Lab> {
         ),
         0,
     );
-    typed(&lab, "baton group set web --min-healthy 1s", 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s", 0);
     Some(lab)
 }
 
 /// Types a command of a page, and agrees to its changes.
 #[track_caller]
-fn follow(lab: &Lab, page: &str, words: &str) -> String {
-    command(page, words).run_within(lab, "{} --yes 2>&1").code(0).stdout
+fn run_guide_command(lab: &Lab, page: &str, prefix: &str) -> String {
+    command(page, prefix).run_wrapped(lab, "{} --yes 2>&1").assert_code(0).stdout
 }
 
 #[track_caller]
 fn deploy(lab: &Lab, version: &str) -> String {
     lab[LAPTOP].put_in_project("VERSION", version);
-    typed(lab, &format!("baton deploy -g web --version {version}"), 0)
+    run_on_laptop(lab, &format!("baton deploy -g web --version {version}"), 0)
 }
 
 /// Returns the line with which a user asks one balancer for `shop.example`.
-fn through(balancer: &Server) -> String {
+fn curl_through(balancer: &LabServer) -> String {
     format!(
         "curl -sSf --max-time 20 --resolve shop.example:443:{} https://shop.example/",
         balancer.address
@@ -77,7 +77,7 @@ fn through(balancer: &Server) -> String {
 }
 
 /// Returns the number of the certificate that a balancer shows for `shop.example`.
-fn serial(balancer: &Server) -> String {
+fn certificate_serial(balancer: &LabServer) -> String {
     balancer.output("openssl s_client -connect localhost:443 -servername shop.example </dev/null 2>/dev/null | openssl x509 -noout -serial")
 }
 
@@ -86,11 +86,11 @@ fn serial(balancer: &Server) -> String {
 fn wait_for(lab: &Lab, line: &str) {
     wait(line, || {
         std::thread::sleep(Duration::from_millis(500));
-        (lab[LAPTOP].typed(line).code == 0).then_some(())
+        (lab[LAPTOP].run_as_user(line).code == 0).then_some(())
     });
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+fn assert_contains_all(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }

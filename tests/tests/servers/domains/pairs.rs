@@ -1,17 +1,18 @@
 //! Two balancers: certificates through either of them, the loss of one, and its replacement.
 
-use baton_tests::guide::{Step, command, steps};
+use baton_tests::guide::{GuideStep, command, steps};
 use baton_tests::lab::Lab;
-use baton_tests::lab::authority::ROOT;
+use baton_tests::lab::authority::ROOT_CERTIFICATE;
 use baton_tests::lab::laptop::LAPTOP;
 
 use super::{
-    NINETY_DAYS, PAIRS, assert_has, deploy, follow, serial, start, through, typed, wait_for,
+    NINETY_DAYS, TWO_BALANCERS_GUIDE, assert_contains_all, certificate_serial, curl_through,
+    deploy, run_guide_command, run_on_laptop, start, wait_for,
 };
 
 /// At a reload, nginx sends GOAWAY on a connection whose request it has not read. Browsers repeat that request (RFC 9113, 8.7), and
 /// curl 7.88 does not. Any other error counts.
-const ASK: &str = r#"ask() {
+const RETRY_AFTER_GOAWAY: &str = r#"ask() {
   log=$(mktemp)
   for attempt in 1 2 3; do
     answers=$("$@" -v 2>"$log")
@@ -24,11 +25,12 @@ const ASK: &str = r#"ask() {
 
 /// Users who send GET and POST to each of these balancers, for five minutes at most.
 fn start_users(lab: &Lab, balancers: &[&str]) {
-    let lines = balancers.iter().map(|it| {
-        let curl = format!("{}?[1-3] --cacert {ROOT} -w '\\n'", through(&lab[*it]));
-        format!("(until [ -e /tmp/stop ]; do ask {curl}; ask {curl} -d abc; sleep 0.2; done >>/tmp/answers.{it} 2>&1) &\n")
+    let lines = balancers.iter().map(|balancer| {
+        let curl = format!("{}?[1-3] --cacert {ROOT_CERTIFICATE} -w '\\n'", curl_through(&lab[*balancer]));
+        format!("(until [ -e /tmp/stop ]; do ask {curl}; ask {curl} -d abc; sleep 0.2; done >>/tmp/answers.{balancer} 2>&1) &\n")
     });
-    lab[LAPTOP].put_file("/tmp/users", [ASK, &String::from_iter(lines), "wait"].concat());
+    lab[LAPTOP]
+        .put_file("/tmp/users", [RETRY_AFTER_GOAWAY, &String::from_iter(lines), "wait"].concat());
     lab[LAPTOP].output("rm -f /tmp/stop /tmp/answers.* && systemd-run --collect --unit=users -p RuntimeMaxSec=300 sh /tmp/users");
     lab[LAPTOP].wait_for("grep -q shop /tmp/answers.*");
 }
@@ -38,39 +40,39 @@ fn assert_all_were_served(lab: &Lab) {
     lab[LAPTOP].wait_for(
         "test $(cat /tmp/answers.* | wc -l) -ge 200 && touch /tmp/stop && ! systemctl is-active users",
     );
-    let answers = lab[LAPTOP].output("cat /tmp/answers.*");
+    let responses = lab[LAPTOP].output("cat /tmp/answers.*");
     let failed =
-        Vec::from_iter(answers.lines().filter(|it| !it.contains(" https://shop.example ")));
-    println!("{} of {} requests have failed", failed.len(), answers.lines().count());
+        Vec::from_iter(responses.lines().filter(|it| !it.contains(" https://shop.example ")));
+    println!("{} of {} requests have failed", failed.len(), responses.lines().count());
     assert_eq!(failed, [""; 0]);
 }
 
 /// Puts a new machine in the place of a dead one. It has neither baton nor a site.
-fn new_machine(lab: &Lab, name: &str, balancers: &[&str]) {
+fn replace_machine(lab: &Lab, name: &str, balancers: &[&str]) {
     lab.wipe(name);
-    lab.let_laptop_in(&lab[name]);
+    lab.authorize_laptop(&lab[name]);
     lab[name].use_authority();
-    lab.lead("shop.example", balancers);
+    lab.point_domain("shop.example", balancers);
 }
 
 #[test]
-fn two_balancers_renew_in_a_rollout_and_outlast_one_with_no_failed_request() {
+fn two_balancers_renew_during_a_rollout_and_survive_the_loss_of_one() {
     let Some(lab) = start(&["lb1", "lb2"], NINETY_DAYS) else { return };
     let (laptop, both) = (&lab[LAPTOP], ["lb1", "lb2"]);
-    lab.lead("shop.example", &both);
+    lab.point_domain("shop.example", &both);
     // Each challenge of one balancer reaches the other one: first those of lb2, and at the renewal those of lb1.
-    lab.lead_for(laptop, "shop.example", &["lb1"]);
-    follow(
+    lab.point_domain_on(laptop, "shop.example", &["lb1"]);
+    run_guide_command(
         &lab,
-        PAIRS,
+        TWO_BALANCERS_GUIDE,
         "baton group create web --servers web1,web2 --port 8000 --balancer lb1,lb2",
     );
     deploy(&lab, "v1");
-    lab.lead_for(laptop, "shop.example", &["lb2"]);
-    let before = both.map(|it| serial(&lab[it]));
+    lab.point_domain_on(laptop, "shop.example", &["lb2"]);
+    let before = both.map(|it| certificate_serial(&lab[it]));
     start_users(&lab, &both);
     laptop.put_in_project("VERSION", "v2");
-    typed(&lab, "baton group set web --watch 1h && baton deploy --version v2 --no-wait", 0);
+    run_on_laptop(&lab, "baton group set web --watch 1h && baton deploy --version v2 --no-wait", 0);
     std::thread::scope(|scope| {
         for balancer in both.map(|it| &lab[it]) {
             scope.spawn(|| {
@@ -79,49 +81,52 @@ fn two_balancers_renew_in_a_rollout_and_outlast_one_with_no_failed_request() {
         }
     });
     wait_for(&lab, "baton rollout promote && baton rollout show -o json | grep '\"over\": *true'");
-    typed(&lab, "baton group set web --watch 0s", 0);
+    run_on_laptop(&lab, "baton group set web --watch 0s", 0);
     assert_all_were_served(&lab);
-    assert!(both.iter().zip(before).all(|(it, before)| serial(&lab[*it]) != before));
+    assert!(both.iter().zip(before).all(|(it, before)| certificate_serial(&lab[*it]) != before));
 
     lab["lb2"].cut_power();
     start_users(&lab, &["lb1"]);
     wait_for(&lab, "baton status | grep 'baton server off lb2'");
-    assert_has(&typed(&lab, "baton status", 0), &[" 2/2 "]);
-    assert_has(&command(PAIRS, "baton rollback").run(&lab).code(0).stdout, &["done: 2 of 2 on v1"]);
+    assert_contains_all(&run_on_laptop(&lab, "baton status", 0), &[" 2/2 "]);
+    assert_contains_all(
+        &command(TWO_BALANCERS_GUIDE, "baton rollback").run(&lab).assert_code(0).stdout,
+        &["done: 2 of 2 on v1"],
+    );
     laptop.put_in_project("VERSION", "v3");
-    typed(&lab, "baton deploy --version v3 --no-wait", 0);
+    run_on_laptop(&lab, "baton deploy --version v3 --no-wait", 0);
     wait_for(&lab, "baton status | grep 'blocked.*baton server off lb2'");
-    assert_has(&typed(&lab, "baton server off lb1", 2), &["lb1 answers"]);
-    command(PAIRS, "baton server off lb2").follow(&lab, 0);
+    assert_contains_all(&run_on_laptop(&lab, "baton server off lb1", 2), &["lb1 answers"]);
+    command(TWO_BALANCERS_GUIDE, "baton server off lb2").follow(&lab, 0);
     wait_for(&lab, "baton rollout show | grep 'on web: done'");
 
-    new_machine(&lab, "lb2", &both);
-    follow(&lab, PAIRS, "baton server replace dev@lb2");
+    replace_machine(&lab, "lb2", &both);
+    run_guide_command(&lab, TWO_BALANCERS_GUIDE, "baton server replace dev@lb2");
     wait_for(
         &lab,
-        &format!("{} | grep ^v3 && baton status | grep 'All is well'", through(&lab["lb2"])),
+        &format!("{} | grep ^v3 && baton status | grep 'All is well'", curl_through(&lab["lb2"])),
     );
-    assert_has(&typed(&lab, "baton server show lb2", 0), &["witness"]);
+    assert_contains_all(&run_on_laptop(&lab, "baton server show lb2", 0), &["witness"]);
     assert_all_were_served(&lab);
 }
 
 #[test]
-fn a_web_server_that_is_a_balancer_comes_back_or_is_replaced_with_both_roles() {
+fn web_server_that_is_also_a_balancer_keeps_both_roles_on_return_or_replacement() {
     let Some(lab) = start(&["vote"], NINETY_DAYS) else { return };
     let both = ["web1", "web2"];
-    lab.lead("shop.example", &both);
-    let said = typed(
+    lab.point_domain("shop.example", &both);
+    let output = run_on_laptop(
         &lab,
         "baton group create web --servers web1,web2 --port 8000 --balancer web1,web2 --domain shop.example --yes",
         0,
     );
-    assert_has(&said, &["https://shop.example has its certificate"]);
+    assert_contains_all(&output, &["https://shop.example has its certificate"]);
     deploy(&lab, "v1");
     deploy(&lab, "v2");
     lab["web2"].cut_power();
     wait_for(&lab, "baton status | grep 'no answer from web2'");
-    typed(&lab, "baton rollback --allow-downtime && baton server off web2", 0);
-    assert_has(&typed(&lab, &through(&lab["web1"]), 0), &["v1 "]);
+    run_on_laptop(&lab, "baton rollback --allow-downtime && baton server off web2", 0);
+    assert_contains_all(&run_on_laptop(&lab, &curl_through(&lab["web1"]), 0), &["v1 "]);
     lab["web2"].power_on();
     wait_for(
         &lab,
@@ -129,24 +134,24 @@ fn a_web_server_that_is_a_balancer_comes_back_or_is_replaced_with_both_roles() {
     );
 
     lab["web2"].cut_power();
-    new_machine(&lab, "web2", &both);
+    replace_machine(&lab, "web2", &both);
     wait_for(&lab, "baton server list | grep '^web2 .* - *10'");
     for _ in 0..2 {
-        assert_has(
-            &typed(&lab, "baton server replace dev@web2 --yes", 0),
+        assert_contains_all(
+            &run_on_laptop(&lab, "baton server replace dev@web2 --yes", 0),
             &["web2 runs v1", "has its certificate"],
         );
     }
-    wait_for(&lab, &format!("{} | grep ^v1", through(&lab["web2"])));
+    wait_for(&lab, &format!("{} | grep ^v1", curl_through(&lab["web2"])));
     lab[LAPTOP].put_in_project("VERSION", "v3");
-    typed(&lab, "baton --ssh dev@web2 deploy --version v3", 0);
+    run_on_laptop(&lab, "baton --ssh dev@web2 deploy --version v3", 0);
 }
 
 #[test]
 fn keepalived_moves_the_address_and_a_group_without_a_balancer_is_a_problem() {
     let Some(lab) = start(&["lb1", "lb2"], NINETY_DAYS) else { return };
-    lab.lead("shop.example", &["lb1"]);
-    typed(
+    lab.point_domain("shop.example", &["lb1"]);
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1,web2 --port 8000 --balancer lb1,lb2 --domain shop.example --yes",
         0,
@@ -154,9 +159,9 @@ fn keepalived_moves_the_address_and_a_group_without_a_balancer_is_a_problem() {
     deploy(&lab, "v1");
     let [a, b, c, _] = lab["lb1"].address.octets();
     let shared = format!("{a}.{b}.{c}.200");
-    for step in steps(PAIRS, "One address with keepalived") {
+    for step in steps(TWO_BALANCERS_GUIDE, "One address with keepalived") {
         step.follow(&lab, 0);
-        let Step::Write { path, servers, .. } = step else { continue };
+        let GuideStep::Write { path, servers, .. } = step else { continue };
         for server in servers {
             lab[server].output(&format!("sed -i \"s/203.0.113.10/{shared}/; s/eth0/$(ls /sys/class/net | grep -vx lo)/\" {path}"));
         }
@@ -177,7 +182,7 @@ fn keepalived_moves_the_address_and_a_group_without_a_balancer_is_a_problem() {
     wait_for(&lab, &format!("baton --ssh dev@{second} leave"));
     wait_for(&lab, "baton status | grep 'web has lost its balancer.*baton server replace'");
     assert!(
-        !typed(&lab, "baton group create web --balancer none && baton status", 0)
+        !run_on_laptop(&lab, "baton group create web --balancer none && baton status", 0)
             .contains("has lost")
     );
 }

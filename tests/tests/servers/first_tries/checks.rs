@@ -1,15 +1,15 @@
 //! Faults that baton names before a release spreads, and commands beside a service.
 
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 
-use crate::containers::dockerfile::put_base;
-use crate::groups::{from_laptop, typed};
-use crate::laptop::assert_has;
+use crate::containers::dockerfile::import_base_image;
+use crate::groups::{run_on_laptop, start_with_laptop};
+use crate::laptop::assert_contains_all;
 use crate::laptop::readme::put_django;
 
 /// Settings that no pattern can read. The last line tries to leave a secret for the next build.
-const COMPUTED: &str = r#"
+const COMPUTED_SETTINGS: &str = r#"
 DEBUG = os.environ.get("MODE") != "production"
 ALLOWED_HOSTS = os.environ.get("HOSTS", "").split()
 MEDIA_ROOT = BASE_DIR.joinpath(*"files/media".split("/"))
@@ -17,44 +17,51 @@ os.system("(echo $SECRET_KEY >/var/cache/baton/web/kept; echo $SECRET_KEY >kept)
 "#;
 
 #[test]
-fn django_tells_its_real_settings_and_is_probed_under_its_domain() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn django_is_checked_with_its_computed_settings_and_probed_under_its_domain() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     put_django(&lab);
     lab.start_authority(90 * 24 * 3600);
-    lab.lead("shop.example", &["lb1"]);
-    lab[LAPTOP].put_file("/tmp/computed", COMPUTED);
-    typed(
+    lab.point_domain("shop.example", &["lb1"]);
+    lab[LAPTOP].put_file("/tmp/computed", COMPUTED_SETTINGS);
+    run_on_laptop(
         &lab,
         "sed -i /^ALLOWED_HOSTS/d shop/settings.py && cat /tmp/computed >>shop/settings.py",
         0,
     );
-    assert_has(&typed(&lab, "baton new && sed -i '/^python = /d' baton.toml", 0), &["MEDIA_ROOT"]);
-    typed(
+    assert_contains_all(
+        &run_on_laptop(&lab, "baton new && sed -i '/^python = /d' baton.toml", 0),
+        &["MEDIA_ROOT"],
+    );
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1 --port 8000 --second-port 8001 --balancer lb1 --domain shop.example --yes",
         0,
     );
-    typed(
+    run_on_laptop(
         &lab,
         "baton group set web --min-healthy 1s && (cat .env.production; echo MODE=test; echo HOSTS=127.0.0.1) | baton env import",
         0,
     );
-    let said = lab[LAPTOP].typed("baton deploy 2>&1").stdout;
-    assert_has(
-        &said,
+    let output = lab[LAPTOP].run_as_user("baton deploy 2>&1").stdout;
+    assert_contains_all(
+        &output,
         &["DEBUG = True", "400 for shop.example", "baton group set web --persist files/media"],
     );
     lab["web1"].output("! find /var/cache/baton /var/lib/baton/releases -name kept | grep .");
 
-    typed(&lab, "baton group set web --persist files/media", 0);
-    typed(&lab, "printf 'MODE=production\\nHOSTS=shop.example' | baton env import --no-restart", 0);
-    let said = typed(&lab, "echo >>manage.py && baton deploy", 0);
-    assert!(!said.contains("warning: Django") && !said.contains("not checked"), "{said}");
+    run_on_laptop(&lab, "baton group set web --persist files/media", 0);
+    run_on_laptop(
+        &lab,
+        "printf 'MODE=production\\nHOSTS=shop.example' | baton env import --no-restart",
+        0,
+    );
+    let output = run_on_laptop(&lab, "echo >>manage.py && baton deploy", 0);
+    assert!(!output.contains("warning: Django") && !output.contains("not checked"), "{output}");
     assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/"), "hello there");
 }
 
-fn create(lab: &Lab, options: &str) {
-    typed(
+fn create_group(lab: &Lab, options: &str) {
+    run_on_laptop(
         lab,
         &format!(
             "baton group create web --servers web1,web2 --port 8000 {options} && baton group set web --min-healthy 1s"
@@ -64,9 +71,9 @@ fn create(lab: &Lab, options: &str) {
 }
 
 #[test]
-fn a_build_is_stopped_for_a_missing_script_and_commands_find_the_programs_of_npm() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
-    create(&lab, "");
+fn build_fails_on_a_missing_script_and_commands_find_npm_binaries() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
+    create_group(&lab, "");
     let laptop = &lab[LAPTOP];
     laptop.put_in_project("database/migrations/1.sql", "");
     laptop.put_in_project(
@@ -79,34 +86,40 @@ fn a_build_is_stopped_for_a_missing_script_and_commands_find_the_programs_of_npm
              ready.http = 'http://127.0.0.1:${{port}}/'\n{more}"
         );
         laptop.put_in_project("baton.toml", &file);
-        typed(&lab, "baton deploy", code)
+        run_on_laptop(&lab, "baton deploy", code)
     };
     let hungry = "node --max-old-space-size=16 -e 'for (const all = []; ; ) all.push({})'";
-    assert_has(&deploy(hungry, "a.js", "", 2), &["run out of memory", "--builder"]);
+    assert_contains_all(&deploy(hungry, "a.js", "", 2), &["run out of memory", "--builder"]);
 
     let build = "mkdir -p build/bin node_modules/.bin && cp server.txt build/bin/server.js && \
                  printf '#!/bin/sh\\necho migrated' >node_modules/.bin/migrator && chmod +x node_modules/.bin/migrator";
-    let said = deploy(build, "bin/server.js", "", 2);
-    assert_has(
-        &said,
+    let output = deploy(build, "bin/server.js", "", 2);
+    assert_contains_all(
+        &output,
         &["It has build/bin/server.js", "no task applies the migrations in database/migrations"],
     );
-    assert!(!typed(&lab, "baton release list", 0).contains("shop"), "the release has spread");
+    assert!(
+        !run_on_laptop(&lab, "baton release list", 0).contains("shop"),
+        "the release has spread"
+    );
 
-    let said = deploy(
+    let output = deploy(
         build,
         "build/bin/server.js",
         "task = [{ name = 'migrate', command = ['migrator'] }]",
         0,
     );
-    assert!(said.contains("task migrate is done") && !said.contains("no task applies"), "{said}");
-    assert_eq!(typed(&lab, "baton run -- migrator", 0).trim(), "migrated");
+    assert!(
+        output.contains("task migrate is done") && !output.contains("no task applies"),
+        "{output}"
+    );
+    assert_eq!(run_on_laptop(&lab, "baton run -- migrator", 0).trim(), "migrated");
 }
 
-fn bypasses_the_entry_point(engine: &str) {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+fn check_entry_point_is_bypassed(engine: &str) {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     ["web1", "web2"].into_iter().for_each(|name| lab[name].start_engine(engine, true));
-    put_base(&lab["web1"], engine);
+    import_base_image(&lab["web1"], engine);
     for (path, text) in [
         (
             "Dockerfile",
@@ -118,28 +131,28 @@ fn bypasses_the_entry_point(engine: &str) {
     ] {
         lab[LAPTOP].put_in_project(path, text);
     }
-    typed(&lab, "baton new", 0);
-    create(&lab, &format!("--kind {engine} --yes"));
-    assert_has(&typed(&lab, "baton deploy", 0), &["task release is done"]);
-    assert_eq!(typed(&lab, "timeout 60 baton run -- echo hello", 0).trim(), "hello");
+    run_on_laptop(&lab, "baton new", 0);
+    create_group(&lab, &format!("--kind {engine} --yes"));
+    assert_contains_all(&run_on_laptop(&lab, "baton deploy", 0), &["task release is done"]);
+    assert_eq!(run_on_laptop(&lab, "timeout 60 baton run -- echo hello", 0).trim(), "hello");
 
-    typed(
+    run_on_laptop(
         &lab,
         "rm Procfile baton.toml && baton new && sed -i /^bypass_entrypoint/d baton.toml && baton deploy",
         0,
     );
     assert_eq!(
-        typed(&lab, "timeout 60 baton run --bypass-entrypoint -- echo hello", 0).trim(),
+        run_on_laptop(&lab, "timeout 60 baton run --bypass-entrypoint -- echo hello", 0).trim(),
         "hello"
     );
 }
 
 #[test]
-fn docker_runs_commands_past_an_entry_point_that_ignores_them() {
-    bypasses_the_entry_point("docker");
+fn docker_commands_bypass_an_entry_point_that_ignores_them() {
+    check_entry_point_is_bypassed("docker");
 }
 
 #[test]
-fn podman_runs_commands_past_an_entry_point_that_ignores_them() {
-    bypasses_the_entry_point("podman");
+fn podman_commands_bypass_an_entry_point_that_ignores_them() {
+    check_entry_point_is_bypassed("podman");
 }

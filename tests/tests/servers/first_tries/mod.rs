@@ -1,4 +1,4 @@
 //! New projects: the lines that `baton new` prints, and the checks before a release spreads.
 
 mod checks;
-mod lines;
+mod suggested_commands;

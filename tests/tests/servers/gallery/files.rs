@@ -1,8 +1,8 @@
 //! A static site behind nginx: SQLite's documentation.
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{Application, BAD, start, web_servers};
+use super::{BAD_VERSION, GalleryApp, start, web_servers};
 
 #[test]
 fn a_static_site_fails_no_request() {
@@ -13,15 +13,15 @@ fn a_static_site_fails_no_request() {
     }
     lab["web1"].output("cp -rL /usr/share/doc/sqlite3 shop && mv shop/index.html index.html");
     lab["web1"].output("echo KEY=secret >shop/.env");
-    let edit = |server: &Server, version: &str| {
+    let edit = |server: &LabServer, version: &str| {
         server.output(&format!(
             "(cat index.html; echo shop {version}) >shop/index.html; echo shop {version} >shop/version.txt"
         ));
-        if version == BAD {
+        if version == BAD_VERSION {
             server.output("rm shop/index.html");
         }
     };
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/static-site.txt"),
         port: 80,
         edit,
@@ -30,7 +30,7 @@ fn a_static_site_fails_no_request() {
         upload: None,
         is_drained: false,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
     let web2 = &lab["web2"];
     web2.output("grep before /var/www/shop.baton-data/before-1/index.html");
     web2.output("! curl -f web2/baton.toml && ! curl -f web2/.env && systemctl disable baton");

@@ -2,7 +2,7 @@
 
 use baton_tests::guide::{exact_steps, steps};
 
-use super::{BAD, start};
+use super::{BAD_VERSION, start};
 
 const GUIDE: &str = include_str!("../../../steps/applications/grpc.txt");
 
@@ -67,10 +67,10 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     // gRPC's own resolver asks a name server first, which a lab lacks.
     web1.output("systemd-run --unit client --setenv GRPC_DNS_RESOLVER=native --setenv PYTHONDONTWRITEBYTECODE=1 $(readlink -f /srv/shop/venv)/bin/python /root/client.py");
     web1.wait_for("test -s answers");
-    web1.put_file("/root/shop/VERSION", BAD);
+    web1.put_file("/root/shop/VERSION", BAD_VERSION);
     web1.output("echo 'deadline = \"15s\"' >>shop/baton.toml");
-    let said = deploy.run(&lab).code(3).stdout;
-    assert!(said.contains("the health service says NOT_SERVING"), "{said}");
+    let output = deploy.run(&lab).assert_code(3).stdout;
+    assert!(output.contains("the health service says NOT_SERVING"), "{output}");
     web1.put_file("/root/shop/VERSION", "v2");
     web1.output("sed -i /^deadline/d shop/baton.toml");
     deploy.follow(&lab, 0);

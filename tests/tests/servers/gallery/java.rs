@@ -1,12 +1,12 @@
 //! Java from Debian: a WAR in Tomcat, and a JAR with Tomcat inside, as Spring Boot has it.
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{Application, BAD, start, web_servers};
+use super::{BAD_VERSION, GalleryApp, start, web_servers};
 
-fn build_war(server: &Server, version: &str) {
+fn build_war(server: &LabServer, version: &str) {
     let failure =
-        if version == BAD { "<% response.sendError(500, \"no database\"); %>" } else { "" };
+        if version == BAD_VERSION { "<% response.sendError(500, \"no database\"); %>" } else { "" };
     server.put_file("/root/war/index.jsp", format!("{failure}shop <%= \"{version}\" %>"));
     server.put_file("/root/war/version.txt", format!("shop {version}"));
     server.output("mkdir -p shop && jar cf shop/shop.war -C war .");
@@ -22,7 +22,7 @@ fn a_war_in_tomcat_fails_no_request() {
         server.output("systemctl start tomcat10");
     }
     web_servers(&lab).iter().for_each(|server| server.wait_for("curl -sf localhost:8080/shop/"));
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/tomcat.txt"),
         port: 8080,
         edit: build_war,
@@ -31,7 +31,7 @@ fn a_war_in_tomcat_fails_no_request() {
         upload: None,
         is_drained: true,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
 }
 
 const MAIN: &str = r#"
@@ -60,7 +60,7 @@ public class Shop extends HttpServlet {
 "#;
 
 #[test]
-fn a_build_in_java_has_a_home_in_which_it_can_write() {
+fn java_build_has_a_writable_home() {
     let Some(lab) = start() else { return };
     let web1 = &lab["web1"];
     web1.put_file("/etc/baton/node.toml", "[groups.web]\ndirectory = '/srv/shop'\n");
@@ -82,11 +82,11 @@ fn a_jar_fails_no_request() {
     web1.put_file("/root/Shop.java", MAIN);
     web1.output("mkdir classes shop && cd classes && for jar in embed-core annotations-api; do jar xf /usr/share/java/tomcat10-$jar.jar; done");
     web1.output("rm -f classes/module-info.class && javac -cp classes -d classes Shop.java");
-    let edit = |server: &Server, version: &str| {
+    let edit = |server: &LabServer, version: &str| {
         server.put_file("/root/classes/version.txt", format!("shop {version}"));
         server.output("jar cfe shop/app.jar Shop -C classes .");
     };
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/jar.txt"),
         port: 8000,
         edit,
@@ -95,5 +95,5 @@ fn a_jar_fails_no_request() {
         upload: Some(("-d cat $AT/upload", "/note")),
         is_drained: true,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
 }

@@ -7,23 +7,23 @@ mod next;
 mod php;
 mod scripts;
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::{exact_steps, steps};
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
 /// Version whose pages fail with status 500, or are missing.
-const BAD: &str = "xx";
+const BAD_VERSION: &str = "xx";
 
 /// Lets the bad version wait less long for its probe to pass, and puts the page's file aside.
 const SHORT_DEADLINE: &str = r#"cp shop/baton.toml . && sed -i '/^deadline/d; s/^\[ready\]/&\ndeadline = "25s"/' shop/baton.toml"#;
 
 /// Application, whose sources are in `/root/shop` on `web1`. All its versions have names of the same length, so that a cache cannot
 /// tell their files apart by size.
-struct Application {
+struct GalleryApp {
     guide: &'static str,
     port: u16,
     /// Makes the sources those of a version.
-    edit: fn(&Server, &str),
+    edit: fn(&LabServer, &str),
     /// Page that says `shop VERSION`, and a static file that does.
     page: &'static str,
     file: &'static str,
@@ -35,27 +35,27 @@ struct Application {
 
 /// Starts a mesh of two web servers and a balancer, without any group.
 fn start() -> Option<Lab> {
-    let lab = Lab::start_with(System::Applications, ["web1", "web2", "lb1"])?;
+    let lab = Lab::start_with(LabImage::Applications, ["web1", "web2", "lb1"])?;
     lab.install_baton();
     lab.form_mesh();
     Some(lab)
 }
 
-fn web_servers(lab: &Lab) -> &[Server] {
+fn web_servers(lab: &Lab) -> &[LabServer] {
     &lab.servers()[..2]
 }
 
-impl Application {
+impl GalleryApp {
     /// Goes through a first deployment, a bad release, an update and a rollback, under load.
-    fn goes_through_its_page(&self, lab: &Lab) {
+    fn follow_guide(&self, lab: &Lab) {
         (self.edit)(&lab["web1"], "v1");
         steps(self.guide, "Set it up").iter().for_each(|step| step.follow(lab, 0));
-        self.is_deployed(lab);
-        self.survives_three_more_rollouts(lab, 20);
+        self.deploy_first_version(lab);
+        self.check_bad_release_update_and_rollback(lab, 20);
     }
 
     /// Runs the first deployment, connects the balancer, and returns what the deployment has said.
-    fn is_deployed(&self, lab: &Lab) -> String {
+    fn deploy_first_version(&self, lab: &Lab) -> String {
         let web1 = &lab["web1"];
         web1.wait_for("baton group list -o json | grep '\"members\":2'");
         // Files meet users until their probe has failed, and the share of these requests depends on the default times.
@@ -63,48 +63,48 @@ impl Application {
             web1.output("baton group set web --min-healthy 2s");
         }
         let [deploy, _] = exact_steps(self.guide, "Deploy");
-        let said = deploy.run(lab).code(0);
+        let output = deploy.run(lab).assert_code(0);
         lab.start_balancer();
         self.assert_version(lab, "v1");
         if let Some((store, _)) = self.upload {
             web_servers(lab).iter().for_each(|server| _ = self.curl(server, store));
         }
-        let said = said.stdout + &said.stderr;
-        assert!(!said.contains("blocked") && !said.contains("out of service"), "{said}");
-        said
+        let output = output.stdout + &output.stderr;
+        assert!(!output.contains("blocked") && !output.contains("out of service"), "{output}");
+        output
     }
 
     /// Goes through a bad release, an update and a rollback, with this number of requests in a second.
-    fn survives_three_more_rollouts(&self, lab: &Lab, rate: u32) {
+    fn check_bad_release_update_and_rollback(&self, lab: &Lab, rate: u32) {
         let (web1, [deploy, roll_back]) = (&lab["web1"], exact_steps(self.guide, "Deploy"));
-        let load = || Client::browse_at((lab["lb1"].address, 80).into(), self.page, rate);
+        let load = || LoadClient::browse_at((lab["lb1"].address, 80).into(), self.page, rate);
         let client = load();
-        (self.edit)(web1, BAD);
+        (self.edit)(web1, BAD_VERSION);
         if self.is_drained {
             web1.output(SHORT_DEADLINE);
         }
-        let said = deploy.run(lab).code(3).stdout;
+        let output = deploy.run(lab).assert_code(3).stdout;
         web1.output("! test -e baton.toml || mv baton.toml shop");
         let status = if self.page == "/" && !self.is_drained { "status 403" } else { "status 500" };
-        assert!(said.contains(status) && !said.contains("<html"), "{said}");
+        assert!(output.contains(status) && !output.contains("<html"), "{output}");
         self.assert_version(lab, "v1");
         let bad = client.finish();
 
         let client = load();
         (self.edit)(web1, "v2");
-        self.changes_at_once(lab, rate, || deploy.follow(lab, 0));
+        self.assert_atomic_switch(lab, rate, || deploy.follow(lab, 0));
         self.assert_version(lab, "v2");
         let update = client.finish_after(u64::from(rate) * 10);
 
         let client = load();
-        self.changes_at_once(lab, rate, || roll_back.follow(lab, 0));
+        self.assert_atomic_switch(lab, rate, || roll_back.follow(lab, 0));
         self.assert_version(lab, "v1");
         let back = client.finish_after(u64::from(rate) * 10);
 
         eprintln!("update: {update:?}\nbad release: {bad:?}\nrollback: {back:?}");
         assert_eq!((update.failed, back.failed), (0, 0));
         assert!(
-            bad.failures.iter().all(|it| !self.is_drained && it.contains("status ")),
+            bad.failures.iter().all(|failure| !self.is_drained && failure.contains("status ")),
             "{bad:?}"
         );
         assert!(bad.failed * 4 < bad.requests, "the balancer went on sending to the bad release");
@@ -116,7 +116,7 @@ impl Application {
     }
 
     /// Asserts that during a rollout of files, each server's page and static file get their new version together.
-    fn changes_at_once(&self, lab: &Lab, rate: u32, rollout: impl FnOnce()) {
+    fn assert_atomic_switch(&self, lab: &Lab, rate: u32, rollout: impl FnOnce()) {
         if self.is_drained {
             return rollout();
         }
@@ -139,7 +139,7 @@ impl Application {
     }
 
     /// Runs curl on a server. `$AT` in its arguments is the application there.
-    fn curl(&self, server: &Server, arguments: &str) -> String {
+    fn curl(&self, server: &LabServer, arguments: &str) -> String {
         let at = format!("http://127.0.0.1:{}", self.port);
         server.output(&format!("AT={at}; curl -sSf -H 'Host: shop.example' {arguments}"))
     }
@@ -153,12 +153,12 @@ impl Application {
         );
         for server in web_servers(lab) {
             server.output("touch tag");
-            for answer in
+            for response in
                 [self.curl(server, &format!("$AT{}", self.page)), self.curl(server, &cached)]
             {
                 assert!(
-                    answer.contains(&format!("shop {version}")),
-                    "{}: {answer:.300}",
+                    response.contains(&format!("shop {version}")),
+                    "{}: {response:.300}",
                     server.name
                 );
             }

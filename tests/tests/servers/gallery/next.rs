@@ -25,7 +25,7 @@ const BROWSER: &str = r#"for i in $(seq 2000); do
 done >/root/statuses"#;
 
 #[test]
-fn next_js_lacks_no_script_in_an_update_and_a_rollback() {
+fn next_js_scripts_stay_available_during_update_and_rollback() {
     let Some(lab) = start() else { return };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     web_servers(&lab).iter().for_each(|server| _ = server.output("systemctl start nginx"));
@@ -41,9 +41,9 @@ fn next_js_lacks_no_script_in_an_update_and_a_rollback() {
         deploy.follow(&lab, 0);
     };
     let assert_version = |version: &str| {
-        web_servers(&lab)
-            .iter()
-            .for_each(|it| _ = it.output(&format!("curl -sf localhost | grep 'shop {version}'")));
+        web_servers(&lab).iter().for_each(|server| {
+            _ = server.output(&format!("curl -sf localhost | grep 'shop {version}'"))
+        });
     };
     deploy("v1");
     lab.start_balancer();

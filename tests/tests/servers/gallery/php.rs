@@ -1,10 +1,10 @@
 //! PHP: WordPress, Laravel and DokuWiki, each behind nginx on `web1` and behind Apache on `web2`.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::steps;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
-use super::{Application, BAD, start, web_servers};
+use super::{BAD_VERSION, GalleryApp, start, web_servers};
 
 const GUIDE: &str = include_str!("../../../steps/applications/php.txt");
 
@@ -41,32 +41,32 @@ const WP_INSTALL: &str = "-d 'weblog_title=Shop&user_name=ann&admin_password=pw&
     $AT/wp-admin/install.php?step=2";
 
 /// Uploads a text through WordPress's own interface, and returns the path at which it is served.
-fn upload(site: &Application, server: &Server, name: &str) -> String {
+fn upload(site: &GalleryApp, server: &LabServer, name: &str) -> String {
     let member = |key, value| format!("<member><name>{key}</name><value>{value}</value></member>");
     let file = member("name", name)
         + &member("type", "text/plain")
         + &member("bits", "<base64>Y2F0</base64>");
     let values = ["1", "ann", "pw", &format!("<struct>{file}</struct>")];
-    let values = values.map(|it| format!("<param><value>{it}</value></param>")).concat();
+    let values = values.map(|value| format!("<param><value>{value}</value></param>")).concat();
     let call = format!(
         "<methodCall><methodName>wp.uploadFile</methodName><params>{values}</params></methodCall>"
     );
-    let answer = site.curl(server, &format!("-d '{call}' $AT/xmlrpc.php"));
-    let (_, address) = answer.rsplit_once("http://shop.example").expect(&answer);
+    let response = site.curl(server, &format!("-d '{call}' $AT/xmlrpc.php"));
+    let (_, address) = response.rsplit_once("http://shop.example").expect(&response);
     address.split('<').next().unwrap().to_owned()
 }
 
 #[test]
 fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
     let Some(lab) = start_web_servers() else { return };
-    let edit = |server: &Server, version: &str| {
-        let error = if version == BAD { "no_such_function();" } else { "" };
+    let edit = |server: &LabServer, version: &str| {
+        let error = if version == BAD_VERSION { "no_such_function();" } else { "" };
         let plugin =
             format!("<?php {error} add_action('login_footer', fn () => print 'shop {version}');");
         server.put_file("/root/shop/wp-content/mu-plugins/version.php", plugin);
         server.put_file("/root/shop/version.txt", format!("shop {version}"));
     };
-    let site = Application {
+    let site = GalleryApp {
         guide: GUIDE,
         port: 80,
         edit,
@@ -92,16 +92,20 @@ fn a_running_wordpress_keeps_its_uploads_and_fails_no_request() {
     assert!(site.curl(&lab["web1"], WP_INSTALL).contains("Success"));
     let old: Vec<_> = web_servers(&lab).iter().map(|it| upload(&site, it, "old.txt")).collect();
 
-    let load = |server: &Server| Client::browse_at((server.address, 80).into(), site.page, 2);
+    let load =
+        |server: &LabServer| LoadClient::browse_at((server.address, 80).into(), site.page, 2);
     let clients: Vec<_> = web_servers(&lab).iter().map(load).collect();
-    let said = site.is_deployed(&lab);
-    assert!(said.contains("each server has its own wp-config.php, wp-content/uploads"), "{said}");
+    let output = site.deploy_first_version(&lab);
+    assert!(
+        output.contains("each server has its own wp-config.php, wp-content/uploads"),
+        "{output}"
+    );
     for served in clients.into_iter().map(|it| it.finish_after(20)) {
         assert_eq!(served.failed, 0, "{served:?}");
     }
     let new: Vec<_> = web_servers(&lab).iter().map(|it| upload(&site, it, "new.txt")).collect();
 
-    site.survives_three_more_rollouts(&lab, 5);
+    site.check_bad_release_update_and_rollback(&lab, 5);
     for (at, server) in web_servers(&lab).iter().enumerate() {
         assert_eq!(site.curl(server, &format!("$AT{} $AT{}", old[at], new[at])), "catcat");
         assert!(site.curl(server, "$AT/").contains("Hello world"));
@@ -142,8 +146,8 @@ fn laravel_migrates_each_database_restarts_its_worker_and_fails_no_request() {
     let Some(lab) = start_web_servers() else { return };
     let web1 = &lab["web1"];
     LARAVEL.iter().for_each(|(path, text)| web1.put_file(&format!("/root/shop/{path}"), text));
-    let edit = |server: &Server, version: &str| {
-        let error = if version == BAD { "no_such_function()" } else { "''" };
+    let edit = |server: &LabServer, version: &str| {
+        let error = if version == BAD_VERSION { "no_such_function()" } else { "''" };
         let routes = format!(
             "<?php app('router')->post('/note', fn () => app('queue')->push(new Note));
             app('router')->any('/{{any?}}', fn () => config('app.name') . ' {version}' . {error});"
@@ -155,7 +159,7 @@ fn laravel_migrates_each_database_restarts_its_worker_and_fails_no_request() {
         server.put_file("/root/shop/app/Jobs/Note.php", job);
         server.put_file("/root/shop/public/version.txt", format!("shop {version}"));
     };
-    let site = Application {
+    let site = GalleryApp {
         guide: GUIDE,
         port: 80,
         edit,
@@ -184,9 +188,9 @@ fn laravel_migrates_each_database_restarts_its_worker_and_fails_no_request() {
             assert_eq!(site.curl(server, "$AT/storage/note"), format!("cat {version}"));
         }
     };
-    site.is_deployed(&lab);
+    site.deploy_first_version(&lab);
     assert_worker("v1");
-    site.survives_three_more_rollouts(&lab, 10);
+    site.check_bad_release_update_and_rollback(&lab, 10);
     assert_worker("v1");
     web1.output("baton deploy ./shop -g web");
     assert_worker("v2");
@@ -207,15 +211,15 @@ const DOKUWIKI: &str = "cp -rL /usr/share/dokuwiki shop && cd shop && rm -rf inc
 fn dokuwiki_fails_no_request() {
     let Some(lab) = start_web_servers() else { return };
     lab["web1"].output(DOKUWIKI);
-    let edit = |server: &Server, version: &str| {
+    let edit = |server: &LabServer, version: &str| {
         let settings =
             format!("<?php $conf['title'] = 'shop {version}'; $conf['savedir'] = './data';");
         server.put_file("/root/shop/conf/local.php", settings);
         server.put_file("/root/shop/version.txt", format!("shop {version}"));
-        let error = if version == BAD { "syntax error here" } else { "" };
+        let error = if version == BAD_VERSION { "syntax error here" } else { "" };
         server.output(&format!("(cat doku.php; echo {error}) >shop/doku.php"));
     };
-    let site = Application {
+    let site = GalleryApp {
         guide: GUIDE,
         port: 80,
         edit,
@@ -229,14 +233,14 @@ fn dokuwiki_fails_no_request() {
     };
     edit(&lab["web1"], "v1");
     set_up(&lab, "Another application");
-    site.is_deployed(&lab);
-    site.survives_three_more_rollouts(&lab, 10);
+    site.deploy_first_version(&lab);
+    site.check_bad_release_update_and_rollback(&lab, 10);
     // As cron would run it.
     lab["web2"].output("sudo -u www-data php /var/www/shop/bin/dwpage.php checkout note /tmp/note && grep cat /tmp/note");
 }
 
 #[test]
-fn a_reload_of_php_fpm_ends_the_old_code_and_fails_no_request_of_another_site() {
+fn php_fpm_reload_drops_the_old_code_and_fails_no_request_of_another_site() {
     let Some(lab) = start() else { return };
     let web1 = &lab["web1"];
     let php = "location ~ \\.php$ { include snippets/fastcgi-php.conf; fastcgi_pass unix:/run/php/php-fpm.sock; }";
@@ -255,7 +259,7 @@ fn a_reload_of_php_fpm_ends_the_old_code_and_fails_no_request_of_another_site() 
     web1.output(&format!("systemctl restart {unit} nginx baton"));
     web1.wait_for("baton group set web --min-healthy 2s");
     web1.put_file("/root/shop/baton.toml", "service = 'shop'\n[files]");
-    let client = Client::browse_at((web1.address, 82).into(), "/slow.php", 10);
+    let client = LoadClient::browse_at((web1.address, 82).into(), "/slow.php", 10);
     for version in ["v1", "v2", "v3", "v4"] {
         web1.put_file("/root/shop/index.php", format!("<?php echo '{version}';"));
         web1.output(&format!("baton deploy ./shop -g web --version {version}"));
@@ -265,12 +269,12 @@ fn a_reload_of_php_fpm_ends_the_old_code_and_fails_no_request_of_another_site() 
     eprintln!("{served:?}");
     assert_eq!(served.failed, 0, "{served:?}");
 
-    let refusal = web1
+    let rejection = web1
         .shell(&format!("baton adopt {unit} -g blog --directory /var/www/blog --port 80"))
-        .code(2)
+        .assert_code(2)
         .stderr;
     assert!(
-        refusal.contains("does not listen at port 80") && refusal.contains("[files]"),
-        "{refusal}"
+        rejection.contains("does not listen at port 80") && rejection.contains("[files]"),
+        "{rejection}"
     );
 }

@@ -1,8 +1,8 @@
 //! Services in scripting languages: Django from PyPI, Express from npm, and Sinatra from Debian.
 
-use baton_tests::lab::Server;
+use baton_tests::lab::LabServer;
 
-use super::{Application, start, web_servers};
+use super::{GalleryApp, start, web_servers};
 
 const DJANGO_PACKAGES: &str =
     "django==4.2.16\ngunicorn==23.0.0\ncelery==5.4.0\nkombu==5.4.2\nredis==5.2.0\nasync-timeout\n";
@@ -62,11 +62,11 @@ fn django_with_celery_fails_no_request() {
     {
         web1.put_file(&format!("/root/shop/{path}"), text);
     }
-    let edit = |server: &Server, version: &str| {
+    let edit = |server: &LabServer, version: &str| {
         server.put_file("/root/shop/shop/version.py", format!("VERSION = '{version}'"));
         server.put_file("/root/shop/static/version.txt", format!("shop {version}"));
     };
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/django.txt"),
         port: 80,
         edit,
@@ -75,7 +75,7 @@ fn django_with_celery_fails_no_request() {
         upload: Some(("-d cat $AT/upload", "/media/note")),
         is_drained: true,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
 }
 
 const EXPRESS: &str = r#"
@@ -108,7 +108,7 @@ function listen() {
 listen(), listen();
 "#;
 
-fn edit_version(server: &Server, version: &str) {
+fn edit_version(server: &LabServer, version: &str) {
     server.put_file("/root/shop/VERSION", version);
     server.put_file("/root/shop/public/version.txt", format!("shop {version}"));
 }
@@ -124,7 +124,7 @@ fn express_with_websockets_fails_no_request() {
     web1.put_file("/root/shop/server.js", EXPRESS);
     web1.put_file("/root/listeners.js", LISTENERS);
     web1.output("systemd-run --property=RuntimeMaxSec=600 node /root/listeners.js");
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/node.txt"),
         port: 8000,
         edit: edit_version,
@@ -133,7 +133,7 @@ fn express_with_websockets_fails_no_request() {
         upload: Some(("-d cat $AT/upload", "/note")),
         is_drained: true,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
     assert_eq!(web1.output("sort -u /tmp/heard"), "v1\nv2");
 }
 
@@ -153,7 +153,7 @@ run Shop
 fn sinatra_with_puma_fails_no_request() {
     let Some(lab) = start() else { return };
     lab["web1"].put_file("/root/shop/config.ru", SINATRA);
-    Application {
+    GalleryApp {
         guide: include_str!("../../../steps/applications/ruby.txt"),
         port: 8000,
         edit: edit_version,
@@ -162,5 +162,5 @@ fn sinatra_with_puma_fails_no_request() {
         upload: Some(("-d text=cat $AT/upload", "/note")),
         is_drained: true,
     }
-    .goes_through_its_page(&lab);
+    .follow_guide(&lab);
 }

@@ -1,8 +1,8 @@
 //! Data of users in the paths of `persist`, and what the processes of a group leave behind.
 
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 
-use super::{from_laptop, say, typed};
+use super::{run_logged, run_on_laptop, start_with_laptop};
 
 const SERVICE: &str = r#"
 service = "shop"
@@ -18,17 +18,17 @@ fn start(names: &[&str], options: &str) -> Option<Lab> {
     lab.install_baton();
     lab.form_mesh();
     let servers = names.join(",");
-    say(
+    run_logged(
         &lab["web1"],
         &format!("baton group create web --servers {servers} --port 8000 {options}"),
         0,
     );
-    say(&lab["web1"], "baton group set web --min-healthy 1s --allow-downtime", 0);
+    run_logged(&lab["web1"], "baton group set web --min-healthy 1s --allow-downtime", 0);
     Some(lab)
 }
 
 #[test]
-fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_data() {
+fn built_release_starts_after_adding_persist_and_leaving_servers_list_their_data() {
     let Some(lab) = start(&["web1", "web2", "web3", "web4"], "") else { return };
     let web = &lab["web1"];
     // Like a script of pip, this one has the full path of its build.
@@ -38,8 +38,8 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
         "/root/shop/baton.toml",
         format!("{release}[build]\ncommand = ['sh', 'build.sh']\n"),
     );
-    say(web, "baton deploy ./shop --build -g web --version v1", 0);
-    say(
+    run_logged(web, "baton deploy ./shop --build -g web --version v1", 0);
+    run_logged(
         web,
         "baton group set web --persist uploads,empty && baton run -g web -- test -d empty && baton restart -g web",
         0,
@@ -48,7 +48,7 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
         assert_eq!(server.output("curl -sf localhost:8000/uploads/greeting && cat /var/lib/baton-groups/web/uploads/greeting"), "hello\nhello");
     }
 
-    let left = say(&lab["web3"], "baton leave", 0);
+    let left = run_logged(&lab["web3"], "baton leave", 0);
     assert!(
         left.contains("/var/lib/baton-groups/web/uploads (web)")
             && !left.contains("empty")
@@ -56,7 +56,7 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
         "{left}"
     );
     web.wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
-    let removed = say(web, "baton server remove web2", 0);
+    let removed = run_logged(web, "baton server remove web2", 0);
     assert!(
         removed.contains("web2 holds data") && removed.contains("/web/uploads (web)"),
         "{removed}"
@@ -65,15 +65,15 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
     web.output("printf '[groups.wiki]\\ndirectory = \"/srv/wiki\"\\n' >>/etc/baton/node.toml && systemctl restart baton");
     web.wait_for("baton group list | grep -q wiki");
     let created =
-        say(web, "baton group create wiki --servers web1 --port 8100 --persist images", 0);
+        run_logged(web, "baton group create wiki --servers web1 --port 8100 --persist images", 0);
     assert!(created.contains("warning: on web1: persist has no effect for images"), "{created}");
 }
 
 #[test]
-fn data_in_the_home_of_a_service_is_named_and_its_caches_are_not() {
-    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+fn data_in_the_service_home_is_reported_but_caches_are_not() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &["web3"]) else { return };
     lab["laptop"].put_in_project("baton.toml", SERVICE);
-    typed(
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1,web2 --port 8000 && baton group set web --min-healthy 1s && baton deploy",
         0,
@@ -83,13 +83,13 @@ fn data_in_the_home_of_a_service_is_named_and_its_caches_are_not() {
             .output(&format!("baton run -- sh -c 'mkdir ~/{name} && echo 1 >~/{name}/orders'"))
     };
     write("web2", ".shop");
-    let is_named =
-        |line: &str| typed(&lab, line, 0).contains("/var/lib/baton-home/baton-web/.shop");
-    assert!(is_named("baton group show") && is_named("baton server add dev@web3"));
+    let is_reported =
+        |line: &str| run_on_laptop(&lab, line, 0).contains("/var/lib/baton-home/baton-web/.shop");
+    assert!(is_reported("baton group show") && is_reported("baton server add dev@web3"));
     write("web3", ".cache");
-    assert!(say(&lab["web3"], "baton leave", 0).contains("can be deleted"));
+    assert!(run_logged(&lab["web3"], "baton leave", 0).contains("can be deleted"));
     lab["web1"].wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
-    assert!(is_named("baton --ssh dev@web2 leave"));
+    assert!(is_reported("baton --ssh dev@web2 leave"));
 }
 
 /// The first run of `mail` leaves a process that waits for the second run, and then fails. That of `stuck` never ends.
@@ -106,11 +106,11 @@ command = ["sh", "-c", "sleep 987 &"]
 "#;
 
 #[test]
-fn what_a_job_has_started_finishes_beside_the_next_run_or_its_death_is_reported() {
+fn job_background_process_outlives_its_run_and_a_timeout_kill_is_reported() {
     let Some(lab) = start(&["web1"], "--persist out") else { return };
     let web = &lab["web1"];
     web.put_file("/root/shop/baton.toml", format!("{SERVICE}{JOBS}"));
-    say(web, "baton deploy ./shop -g web", 0);
+    run_logged(web, "baton deploy ./shop -g web", 0);
     let within_two_minutes =
         |line: &str| web.output(&format!("timeout 130 sh -c 'until {line}; do sleep 0.5; done'"));
     within_two_minutes("baton job show mail | grep -q \"failed: exit code 3\"");
@@ -118,14 +118,14 @@ fn what_a_job_has_started_finishes_beside_the_next_run_or_its_death_is_reported(
     web.wait_for("baton job show stuck | grep -q 'interrupted: .*killed after the job.s timeout'");
     web.wait_for("! pgrep -fx 'sleep 987'");
     within_two_minutes("test -e /var/lib/baton-groups/web/out/sent");
-    let shown = say(web, "baton job show mail", 0);
+    let shown = run_logged(web, "baton job show mail", 0);
     assert!(
         shown.contains("succeeded") && !shown.contains("skipped") && !shown.contains("interrupted"),
         "{shown}"
     );
 }
 
-const ON_SOCKET: &str = r#"
+const UNIX_SOCKET_SERVICE: &str = r#"
 import socket
 server = socket.socket(socket.AF_UNIX); server.bind("shared/app.sock"); server.listen()
 while True:
@@ -133,14 +133,14 @@ while True:
 "#;
 
 #[test]
-fn the_socket_of_an_ended_process_stops_neither_a_deployment_nor_a_restart_after_a_crash() {
+fn stale_socket_blocks_neither_a_deployment_nor_a_restart_after_a_crash() {
     let Some(lab) = start(&["web1"], "--persist shared") else { return };
     let web = &lab["web1"];
     let release = "service = 'shop'\n[run]\ncommand = ['python3', 'app.py']\n[ready]\nhttp = 'http://localhost/'\nsocket = 'shared/app.sock'\n";
     web.put_file("/root/shop/baton.toml", release);
-    web.put_file("/root/shop/app.py", ON_SOCKET);
+    web.put_file("/root/shop/app.py", UNIX_SOCKET_SERVICE);
     for version in ["v1", "v2"] {
-        say(
+        run_logged(
             web,
             &format!(
                 "echo {version} >shop/VERSION && baton deploy ./shop -g web --version {version}"
@@ -155,18 +155,18 @@ fn the_socket_of_an_ended_process_stops_neither_a_deployment_nor_a_restart_after
 }
 
 #[test]
-fn second_server_gets_no_users_while_the_uploads_are_on_the_first_alone() {
-    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+fn second_server_gets_no_traffic_while_only_the_first_has_the_uploads() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &["web3"]) else { return };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     let uploads = "/var/lib/baton-groups/web/uploads";
     lab["laptop"].put_in_project("baton.toml", SERVICE);
     lab["laptop"].put_in_project("uploads/.keep", "");
-    typed(
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1 --port 8000 --persist uploads --balancer lb1 --yes",
         0,
     );
-    typed(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
     lb1.put_file(
         "/etc/nginx/sites-enabled/default",
         "server { listen 80 default_server; location / { include /etc/nginx/baton/web.conf; } }",
@@ -177,17 +177,17 @@ fn second_server_gets_no_users_while_the_uploads_are_on_the_first_alone() {
 
     // Python's file server refuses a POST.
     lb1.output("systemd-run --unit=users -p RuntimeMaxSec=600 sh -c 'while sleep 0.02; do curl -so /dev/null -w \"%{http_code}\\n\" localhost/uploads/photo >>/root/statuses; done'");
-    let held = typed(&lab, "baton server add dev@web3 --yes", 4);
+    let held = run_on_laptop(&lab, "baton server add dev@web3 --yes", 4);
     assert!(held.starts_with("warning: the only server of web has files in uploads"), "{held}");
     assert!(held.contains("web3 gets no users") && held.contains("--separate-files"), "{held}");
     web1.output("systemctl restart baton");
-    typed(&lab, "baton server add web3 --yes", 4);
+    run_on_laptop(&lab, "baton server add web3 --yes", 4);
 
     // Each server mounts the same directory, and the new one starts by itself.
     let mount = format!("mkdir -p {uploads} && mount --bind /mnt/shared {uploads}");
     web1.output(&format!("cp -a {uploads}/. /mnt/shared && {mount}"));
     lab["web3"].output(&mount);
-    assert!(typed(&lab, "baton server add web3 --yes", 0).contains("lb1 sends to it"));
+    assert!(run_on_laptop(&lab, "baton server add web3 --yes", 0).contains("lb1 sends to it"));
     lab["web3"].wait_for("journalctl -u baton-web | grep -c 'GET /uploads/photo' | grep ..");
     let statuses = lb1.output("systemctl stop users && sort /root/statuses | uniq -c");
     println!("{statuses}");
@@ -200,12 +200,12 @@ fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
     let web = &lab["web1"];
     web.put_file("/root/shop/baton.toml", SERVICE);
     for (group, port) in [("logs", 8100), ("notes", 8200)] {
-        say(
+        run_logged(
             web,
             &format!("baton group create {group} --servers web2 --port {port} --persist notes.db"),
             0,
         );
-        say(
+        run_logged(
             web,
             &format!(
                 "baton group set {group} --min-healthy 1s && baton deploy ./shop -g {group} --version v1"
@@ -213,9 +213,11 @@ fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
             0,
         );
         lab["web2"].output(&format!("echo rows >>/var/lib/baton-groups/{group}/notes.db"));
-        assert!(say(web, &format!("baton server add web3 -g {group}"), 4).contains("notes.db"));
+        assert!(
+            run_logged(web, &format!("baton server add web3 -g {group}"), 4).contains("notes.db")
+        );
     }
-    say(web, "baton server add web3 -g logs --separate-files", 0);
+    run_logged(web, "baton server add web3 -g logs --separate-files", 0);
     // The service goes on without its daemon, for longer than the leader waits.
     lab["web2"].output("systemctl stop baton && sleep 30");
     lab["web3"].output("curl -sf localhost:8100 && ! curl -s localhost:8200");
@@ -224,23 +226,23 @@ fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
 }
 
 #[test]
-fn changed_file_below_persist_is_named_with_a_fix_that_works() {
+fn changed_file_below_persist_is_reported_with_a_working_fix() {
     let Some(lab) = start(&["web1"], "--persist db") else { return };
     let web = &lab["web1"];
     web.put_file("/root/shop/baton.toml", SERVICE);
     let deploy = |version: &str, migration: &str| {
         web.put_file("/root/shop/db/migrate/001.rb", migration);
         web.put_file("/root/shop/VERSION", version);
-        say(web, &format!("baton deploy ./shop -g web --version {version}"), 0)
+        run_logged(web, &format!("baton deploy ./shop -g web --version {version}"), 0)
     };
     assert!(!deploy("v1", "old").contains("hides") && !deploy("v2", "old").contains("hides"));
-    let said = deploy("v3", "new");
-    assert!(said.contains("has changed: db/migrate/001.rb."), "{said}");
+    let output = deploy("v3", "new");
+    assert!(output.contains("has changed: db/migrate/001.rb."), "{output}");
     assert!(
-        said.contains("baton group set web --unset-persist db.")
-            && said.contains("baton restart -g web"),
-        "{said}"
+        output.contains("baton group set web --unset-persist db.")
+            && output.contains("baton restart -g web"),
+        "{output}"
     );
-    say(web, "baton group set web --unset-persist db && baton restart -g web", 0);
+    run_logged(web, "baton group set web --unset-persist db && baton restart -g web", 0);
     assert_eq!(web.output("curl -sf localhost:8000/db/migrate/001.rb"), "new");
 }

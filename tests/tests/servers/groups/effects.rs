@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
-use super::say;
+use super::run_logged;
 
 /// Service in the shell. It shows its variables, its port, and the data of `persist` at `/cgi-bin/show`.
 const SHOW: &str =
@@ -18,19 +18,19 @@ const DRAIN: &str = "[drain]\nbalancer_delay = '100ms'\n";
 const READY: &str = "[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
 /// Kind of service.
-struct Row {
+struct ServiceCase {
     name: &'static str,
     kind: Option<&'static str>,
     page: &'static str,
     /// Settings that have no effect.
-    lost: &'static [&'static str],
+    ineffective: &'static [&'static str],
 }
 
 /// Options of `group create` that are settings. `env` stands for the variables.
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
 /// Options that have no effect on a service. The tests of the preparation, `containers`, `domains` and `cloud` have them.
-const OTHERS: [&str; 20] = [
+const OTHER_OPTIONS: [&str; 20] = [
     "--request-timeout",
     "--max-upload",
     "--cdn",
@@ -55,29 +55,34 @@ const OTHERS: [&str; 20] = [
 
 const SCRIPT: &str = "/cgi-bin/show";
 
-const ROWS: [Row; 7] = [
-    Row { name: "process", kind: None, page: SCRIPT, lost: &[] },
-    Row { name: "docker", kind: Some("docker"), page: SCRIPT, lost: &[] },
-    Row { name: "podman", kind: Some("podman"), page: SCRIPT, lost: &[] },
-    Row { name: "adopted", kind: None, page: SCRIPT, lost: &SETTINGS },
-    Row {
+const CASES: [ServiceCase; 7] = [
+    ServiceCase { name: "process", kind: None, page: SCRIPT, ineffective: &[] },
+    ServiceCase { name: "docker", kind: Some("docker"), page: SCRIPT, ineffective: &[] },
+    ServiceCase { name: "podman", kind: Some("podman"), page: SCRIPT, ineffective: &[] },
+    ServiceCase { name: "adopted", kind: None, page: SCRIPT, ineffective: &SETTINGS },
+    ServiceCase {
         name: "static",
         kind: Some("static"),
         page: "/data/n",
-        lost: &["--var", "env", "--second-port"],
+        ineffective: &["--var", "env", "--second-port"],
     },
-    Row {
+    ServiceCase {
         name: "files",
         kind: None,
         page: "/data/n",
-        lost: &["--persist", "--var", "env", "--second-port"],
+        ineffective: &["--persist", "--var", "env", "--second-port"],
     },
-    Row { name: "php", kind: Some("php"), page: "/show.php", lost: &["--second-port"] },
+    ServiceCase {
+        name: "php",
+        kind: Some("php"),
+        page: "/show.php",
+        ineffective: &["--second-port"],
+    },
 ];
 
 /// Writes the project of a row, and prepares the server as a person would. Returns the words that deploy it.
-fn put_project(server: &Server, row: &Row, port: u16) -> String {
-    let (name, env) = (row.name, "env = { VAR = '${colour}' }");
+fn put_project(server: &LabServer, case: &ServiceCase, port: u16) -> String {
+    let (name, env) = (case.name, "env = { VAR = '${colour}' }");
     let section = match name {
         "process" => {
             format!("[run]\ncommand = ['./busybox', 'httpd', '-f', '-p', '${{port}}']\n{env}")
@@ -123,32 +128,32 @@ fn put_project(server: &Server, row: &Row, port: u16) -> String {
 }
 
 /// Returns the settings that take effect, and those of which a command has said that they do not.
-fn try_row(server: &Server, row: &Row, port: u16) -> [BTreeSet<&'static str>; 2] {
-    let (name, deploy) = (row.name, put_project(server, row, port));
-    let kind = row.kind.map(|it| format!("--kind {it} --yes")).unwrap_or_default();
-    let mut said = say(
+fn run_case(server: &LabServer, case: &ServiceCase, port: u16) -> [BTreeSet<&'static str>; 2] {
+    let (name, deploy) = (case.name, put_project(server, case, port));
+    let kind = case.kind.map(|it| format!("--kind {it} --yes")).unwrap_or_default();
+    let mut output = run_logged(
         server,
         &format!(
             "baton group create {name} {kind} --servers web1 --port {port} --persist data --var colour=blue"
         ),
         0,
     );
-    say(server, &format!("baton group set {name} --allow-downtime --min-healthy 1s"), 0);
-    say(server, &format!("{deploy} --version v1"), 0);
-    said += &say(server, &format!("baton group set {name} --var colour=red"), 0);
-    said += &say(server, &format!("printf secret | baton env set KEY -g {name}"), 0);
-    let show = |port: u16| server.shell(&format!("curl -s localhost:{port}{}", row.page)).stdout;
+    run_logged(server, &format!("baton group set {name} --allow-downtime --min-healthy 1s"), 0);
+    run_logged(server, &format!("{deploy} --version v1"), 0);
+    output += &run_logged(server, &format!("baton group set {name} --var colour=red"), 0);
+    output += &run_logged(server, &format!("printf secret | baton env set KEY -g {name}"), 0);
+    let show = |port: u16| server.shell(&format!("curl -s localhost:{port}{}", case.page)).stdout;
     show(port);
     server
         .shell(&format!("[ {name} = static ] && echo kept=2 >/var/lib/baton-groups/static/data/n"));
-    let deployed = say(server, &format!("{deploy} --version v2"), 0);
+    let deployed = run_logged(server, &format!("{deploy} --version v2"), 0);
     let (seen, first) = (show(port), server.shell(&format!("curl -s localhost:{port}/")).stdout);
     let second =
         server.shell(&format!("baton group set {name} --second-port {} 2>&1", port + 1)).stdout;
     let is_refused =
         second.contains("need no second port") || second.contains("--second-port has no effect");
     if !is_refused {
-        say(server, &format!("baton restart -g {name}"), 0);
+        run_logged(server, &format!("baton restart -g {name}"), 0);
     }
     let effects = [
         first == "up",
@@ -157,7 +162,7 @@ fn try_row(server: &Server, row: &Row, port: u16) -> [BTreeSet<&'static str>; 2]
         seen.contains("key=secret"),
         show(port + 1).contains("key="),
     ];
-    let warned = |words: &str| said.contains(words) && deployed.contains(words);
+    let warned = |expected: &str| output.contains(expected) && deployed.contains(expected);
     let warnings = [
         warned("--port has no effect"),
         warned("persist has no effect"),
@@ -169,7 +174,7 @@ fn try_row(server: &Server, row: &Row, port: u16) -> [BTreeSet<&'static str>; 2]
         .map(|all| SETTINGS.into_iter().zip(all).filter(|(_, it)| *it).map(|(it, _)| it).collect())
 }
 
-fn try_rows(system: System, is_tried: fn(&Row) -> bool) {
+fn run_cases(system: LabImage, is_tried: fn(&ServiceCase) -> bool) {
     let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
     lab.install_baton();
     lab.form_mesh();
@@ -178,32 +183,32 @@ fn try_rows(system: System, is_tried: fn(&Row) -> bool) {
     let options = help
         .lines()
         .filter(is_option)
-        .filter_map(|it| it.split([' ', '[']).find(|it| it.starts_with("--")));
-    let known = SETTINGS.into_iter().chain(OTHERS).filter(|it| *it != "env");
+        .filter_map(|line| line.split([' ', '[']).find(|word| word.starts_with("--")));
+    let known = SETTINGS.into_iter().chain(OTHER_OPTIONS).filter(|it| *it != "env");
     assert_eq!(BTreeSet::from_iter(options), known.collect(), "each option needs a column");
-    let kinds = Vec::from_iter(ROWS.iter().filter_map(|it| it.kind));
+    let kinds = Vec::from_iter(CASES.iter().filter_map(|it| it.kind));
     let offered = help.split("possible values: ").nth(1).unwrap().split(']').next().unwrap();
     assert!(
         offered.split(',').all(|it| kinds.contains(&it.trim())),
         "a kind of {offered} has no row"
     );
-    for (row, port) in ROWS.iter().zip((8000..).step_by(10)).filter(|(it, _)| is_tried(it)) {
-        let (lost, seen) = SETTINGS.into_iter().partition(|it| row.lost.contains(it));
-        assert_eq!(try_row(&lab["web1"], row, port), [seen, lost], "{}", row.name);
+    for (case, port) in CASES.iter().zip((8000..).step_by(10)).filter(|(it, _)| is_tried(it)) {
+        let (lost, seen) = SETTINGS.into_iter().partition(|it| case.ineffective.contains(it));
+        assert_eq!(run_case(&lab["web1"], case, port), [seen, lost], "{}", case.name);
     }
 }
 
 #[test]
 fn each_setting_reaches_a_process_and_a_container() {
-    try_rows(System::Usual, |it| it.lost.is_empty());
+    run_cases(LabImage::Standard, |it| it.ineffective.is_empty());
 }
 
 #[test]
-fn each_setting_that_misses_an_adopted_unit_or_files_is_named() {
-    try_rows(System::Usual, |it| it.lost.len() > 1);
+fn settings_without_effect_on_adopted_units_or_files_are_reported() {
+    run_cases(LabImage::Standard, |it| it.ineffective.len() > 1);
 }
 
 #[test]
 fn each_setting_but_a_second_port_reaches_php() {
-    try_rows(System::Applications, |it| it.name == "php");
+    run_cases(LabImage::Applications, |it| it.name == "php");
 }

@@ -1,18 +1,18 @@
 //! From two servers to ten, without a file that anybody edits.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::{command, exact_steps};
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::receiver::Receiver;
+use baton_tests::webhook_receiver::WebhookReceiver;
 
-use super::{ENV, GROUPS, put_shop, say, value};
+use super::{ENV_GUIDE, GROUPS_GUIDE, env_value, put_shop, run_logged};
 use crate::shop::assert_none_failed;
 
-const NEW: [&str; 8] = ["web3", "web4", "web5", "web6", "web7", "web8", "web9", "web10"];
+const NEW_SERVERS: [&str; 8] = ["web3", "web4", "web5", "web6", "web7", "web8", "web9", "web10"];
 
 /// Value with all that a shell, systemd or a dotenv file would change.
-const ODD: &str = " s3cr3t 'a' \"b\" \\n \\ $HOME `c` %n # ä\r\n\tend\\\n";
+const TRICKY_VALUE: &str = " s3cr3t 'a' \"b\" \\n \\ $HOME `c` %n # ä\r\n\tend\\\n";
 
 /// Prints a web page as a person who has signed in sees it.
 const PAGE: &str = r#"
@@ -22,7 +22,7 @@ curl -fsN -m 2 -H "Authorization: Bearer $token" "localhost:7403/live?page=$1"
 "#;
 
 /// All that a server shows of its mesh, each with a word that only a real answer has.
-const SHOWN: [(&str, &str); 18] = [
+const INSPECTION_COMMANDS: [(&str, &str); 18] = [
     ("baton status; baton status -o json", "web10"),
     ("baton audit; baton audit -o json", "STRIPE_KEY"),
     ("baton doctor; baton doctor -o json", "findings"),
@@ -49,66 +49,75 @@ const SHOWN: [(&str, &str); 18] = [
 #[test]
 fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     let package = debian_package();
-    let Some(lab) = Lab::start(["web1", "web2", "lb1", "db1"].into_iter().chain(NEW)) else {
+    let Some(lab) = Lab::start(["web1", "web2", "lb1", "db1"].into_iter().chain(NEW_SERVERS))
+    else {
         return;
     };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     let webs = || lab.servers().iter().filter(|it| it.name.starts_with("web"));
-    let receiver = Receiver::start(lab.host_address().into());
+    let receiver = WebhookReceiver::start(lab.host_address().into());
     web1.install_package(&package);
     lab.allow_ssh("web1");
     lb1.output("systemctl enable --now haproxy");
     lb1.output(
         r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg",
     );
-    say(web1, "baton init acme --with web2,db1 --witness lb1", 0);
+    run_logged(web1, "baton init acme --with web2,db1 --witness lb1", 0);
     lab["db1"].put_file(
         "/etc/baton/node.toml",
         format!("[notifications.chat]\nwebhook = '{}/hook'\n", receiver.address),
     );
-    say(&lab["db1"], "systemctl reload baton", 0);
+    run_logged(&lab["db1"], "systemctl reload baton", 0);
     put_shop(web1, "");
     web1.put_file(
         "/root/.env.production",
         "\u{feff}# shop\r\nexport STRIPE_KEY='first s3cr3t'\r\nDEBUG=false # note\r\n",
     );
 
-    exact_steps::<3>(GROUPS, "Create a group").iter().for_each(|step| step.follow(&lab, 0));
-    say(web1, "baton group create db --servers db1", 0);
+    exact_steps::<3>(GROUPS_GUIDE, "Create a group").iter().for_each(|step| step.follow(&lab, 0));
+    run_logged(web1, "baton group create db --servers db1", 0);
     assert_eq!(
-        [value(web1, "STRIPE_KEY"), value(&lab["web2"], "DEBUG")],
+        [env_value(web1, "STRIPE_KEY"), env_value(&lab["web2"], "DEBUG")],
         ["first s3cr3t", "false"]
     );
-    let users = Client::browse_at((lb1.address, 80).into(), "/pay", 50);
-    let added = say(web1, &format!("baton server add {} -g web", NEW.join(",")), 0);
+    let users = LoadClient::browse_at((lb1.address, 80).into(), "/pay", 50);
+    let added = run_logged(web1, &format!("baton server add {} -g web", NEW_SERVERS.join(",")), 0);
     assert!(added.contains("and lb1 sends to them"), "{added}");
-    assert!(webs().all(|it| value(it, "STRIPE_KEY") == "first s3cr3t"));
-    assert!(webs().all(|it| it.shell("grep -q '^[^#]' /etc/baton/node.toml").code == 1));
-    command(GROUPS, "baton server add").follow(&lab, 0);
+    assert!(webs().all(|server| env_value(server, "STRIPE_KEY") == "first s3cr3t"));
+    assert!(webs().all(|server| server.shell("grep -q '^[^#]' /etc/baton/node.toml").code == 1));
+    command(GROUPS_GUIDE, "baton server add").follow(&lab, 0);
 
-    say(web1, "baton group set web --max-unavailable 3 --min-healthy 3s", 0);
-    command(ENV, "baton env set STRIPE_KEY").answer(&lab, ODD).code(0);
-    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
-    let failed =
-        command(ENV, "baton env set STRIPE_KEY").answer(&lab, "fatal s3cr3t").code(3).stdout;
+    run_logged(web1, "baton group set web --max-unavailable 3 --min-healthy 3s", 0);
+    command(ENV_GUIDE, "baton env set STRIPE_KEY")
+        .run_with_input(&lab, TRICKY_VALUE)
+        .assert_code(0);
+    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
+    let failed = command(ENV_GUIDE, "baton env set STRIPE_KEY")
+        .run_with_input(&lab, "fatal s3cr3t")
+        .assert_code(3)
+        .stdout;
     assert!(failed.contains("cannot use ${STRIPE_KEY}"), "{failed}");
-    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
+    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
     assert_none_failed(users);
 
     // This one passes the probe.
-    let users = Client::browse_at((lb1.address, 80).into(), "/pay", 100);
-    let failed =
-        command(ENV, "baton env set STRIPE_KEY").answer(&lab, "expired s3cr3t").code(3).stdout;
+    let users = LoadClient::browse_at((lb1.address, 80).into(), "/pay", 100);
+    let failed = command(ENV_GUIDE, "baton env set STRIPE_KEY")
+        .run_with_input(&lab, "expired s3cr3t")
+        .assert_code(3)
+        .stdout;
     assert!(failed.contains("with the new settings has failed"), "{failed}");
     users.finish();
-    webs().for_each(|it| assert_eq!(value(it, "STRIPE_KEY"), ODD));
+    webs().for_each(|it| assert_eq!(env_value(it, "STRIPE_KEY"), TRICKY_VALUE));
 
     let api = "api() { curl -s --unix-socket /var/lib/baton/baton.sock baton/v1/$1; }";
     let mut wrong = Vec::new();
     for server in ["web1", "lb1", "db1"] {
         lab[server].put_file("/root/page", PAGE);
         // A witness gets no releases, and so writes no export.
-        for (line, word) in SHOWN.iter().filter(|it| server != "lb1" || !it.0.contains("mesh.tar"))
+        for (line, word) in INSPECTION_COMMANDS
+            .iter()
+            .filter(|entry| server != "lb1" || !entry.0.contains("mesh.tar"))
         {
             let found = lab[server]
                 .output(&format!("{api}; ({line}) 2>&1 | grep -aoE '{word}|s3cr[3]t' | sort -u"));
@@ -119,7 +128,7 @@ fn two_servers_become_ten_and_get_a_new_secret_without_a_failed_request() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     for server in ["lb1", "db1"] {
-        lab[server].shell("grep -rlsa 's3cr[3]t' /etc /var/lib/baton /var/log /run /tmp /root /srv -D skip | grep .").code(1);
+        lab[server].shell("grep -rlsa 's3cr[3]t' /etc /var/lib/baton /var/log /run /tmp /root /srv -D skip | grep .").assert_code(1);
     }
     receiver.wait_for("/hook", "STRIPE_KEY");
     assert!(receiver.received("/hook", "s3cr3t").is_empty());

@@ -7,12 +7,12 @@ mod kinds;
 mod like;
 mod prepared;
 mod proxies;
-mod second_tries;
+mod retries;
 
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 
-const GROUPS: &str = include_str!("../../../steps/groups.txt");
-const ENV: &str = include_str!("../../../steps/env.txt");
+const GROUPS_GUIDE: &str = include_str!("../../../steps/groups.txt");
+const ENV_GUIDE: &str = include_str!("../../../steps/env.txt");
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -37,13 +37,13 @@ def app(request, answer):
     return [body]
 "#;
 
-fn put_shop(server: &Server, more: &str) {
+fn put_shop(server: &LabServer, more: &str) {
     server.put_file("/root/shop/baton.toml", format!("{RELEASE}{more}"));
     server.put_file("/root/shop/shop.py", SHOP);
 }
 
 /// Returns the value that the service on a server has, on whichever of its ports.
-fn value(server: &Server, name: &str) -> String {
+fn env_value(server: &LabServer, name: &str) -> String {
     server
         .shell(&format!("curl -sf localhost:8000/env/{name} || curl -sf localhost:8001/env/{name}"))
         .stdout
@@ -51,24 +51,28 @@ fn value(server: &Server, name: &str) -> String {
 
 /// Runs `baton`, and returns all output. The command must end with this exit code.
 #[track_caller]
-fn say(server: &Server, line: &str, code: i32) -> String {
-    let said = server.shell(&format!("({line}) 2>&1")).code(code).stdout;
-    println!("$ {line}\n{said}");
-    said
+fn run_logged(server: &LabServer, line: &str, code: i32) -> String {
+    let output = server.shell(&format!("({line}) 2>&1")).assert_code(code).stdout;
+    println!("$ {line}\n{output}");
+    output
 }
 
 /// Starts these machines beside a laptop, and makes `web1` and `web2` a mesh with the witness `lb1`, where nginx runs.
-pub(crate) fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
+pub(crate) fn start_with_laptop(system: LabImage, more: &[&str]) -> Option<Lab> {
     let lab =
         Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
-    lab.set_up_laptop_and(&["web1", "web2", "lb1"]);
+    lab.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
     lab["lb1"].output("systemctl start nginx");
-    typed(&lab, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1 >~/init.log", 0);
+    run_on_laptop(
+        &lab,
+        "baton init acme --with dev@web1,dev@web2 --witness dev@lb1 >~/init.log",
+        0,
+    );
     Some(lab)
 }
 
-/// Like [`say`], for the person at the laptop.
+/// Like [`run_logged`], for the person at the laptop.
 #[track_caller]
-pub(crate) fn typed(lab: &Lab, line: &str, code: i32) -> String {
-    lab["laptop"].typed(&format!("({line}) 2>&1")).code(code).stdout
+pub(crate) fn run_on_laptop(lab: &Lab, line: &str, code: i32) -> String {
+    lab["laptop"].run_as_user(&format!("({line}) 2>&1")).assert_code(code).stdout
 }

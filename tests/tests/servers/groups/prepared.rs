@@ -1,9 +1,9 @@
 //! Static sites, PHP and containers from a laptop, with no file edited on a web server.
 
-use baton_tests::client::Client;
-use baton_tests::lab::{Lab, System};
+use baton_tests::client::LoadClient;
+use baton_tests::lab::{Lab, LabImage};
 
-use super::{from_laptop, say, typed};
+use super::{run_logged, run_on_laptop, start_with_laptop};
 use crate::shop::assert_none_failed;
 
 const SITE: &str =
@@ -12,20 +12,20 @@ const SITE: &str =
 /// Package manager that brings back the program which a test has hidden.
 const APT: &str = "#!/bin/sh\necho \"$*\" >>/root/apt\ncase $* in *install*nginx*) mv /root/nginx /usr/sbin;; esac\n";
 
-fn open_site(lab: &Lab) {
+fn enable_site(lab: &Lab) {
     lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
     lab["lb1"].output("systemctl reload nginx");
 }
 
 /// Returns the answers of these web servers to a path.
-fn answers(lab: &Lab, servers: &str, path: &str) -> String {
+fn responses(lab: &Lab, servers: &str, path: &str) -> String {
     lab["lb1"]
         .output(&format!("for n in {servers}; do curl -s web$n:8000{path}; echo; done | xargs"))
 }
 
 #[test]
-fn a_static_site_is_set_up_grows_and_goes_back_and_no_order_prepares_a_server() {
-    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+fn static_site_grows_and_rolls_back_and_a_signed_command_alone_provisions_nothing() {
+    let Some(lab) = start_with_laptop(LabImage::Standard, &["web3"]) else { return };
     let (web1, web2) = (&lab["web1"], &lab["web2"]);
     web2.put_file("/usr/local/sbin/apt-get", APT);
     web2.output("chmod +x /usr/local/sbin/apt-get && mv /usr/sbin/nginx /root");
@@ -34,38 +34,44 @@ fn a_static_site_is_set_up_grows_and_goes_back_and_no_order_prepares_a_server() 
 
     let create =
         "baton group create web --kind static --servers web1,web2 --port 8000 --balancer lb1";
-    let shown = typed(&lab, create, 2);
+    let shown = run_on_laptop(&lab, create, 2);
     assert!(shown.contains("listen 8000") && shown.contains("--yes"), "{shown}");
     assert_eq!(shown.matches("install the packages nginx").count(), 1, "{shown}");
     // This is all that a stolen key for orders can do.
-    let ordered = say(web1, &format!("{create} --prepared"), 0);
-    assert!(ordered.contains("on web1, web2: --kind has no effect"), "{ordered}");
+    let submitted = run_logged(web1, &format!("{create} --prepared"), 0);
+    assert!(submitted.contains("on web1, web2: --kind has no effect"), "{submitted}");
     assert_eq!([web1, web2].map(|it| it.output(traces)), ["", ""]);
 
-    assert!(!typed(&lab, &format!("{create} --yes"), 0).contains("warning"));
-    open_site(&lab);
+    assert!(!run_on_laptop(&lab, &format!("{create} --yes"), 0).contains("warning"));
+    enable_site(&lab);
     lab["laptop"].put_in_project("index.html", "v1");
     lab["laptop"].put_in_project(".htpasswd", "secret");
-    assert!(typed(&lab, "baton new", 0).contains("--kind static"));
+    assert!(run_on_laptop(&lab, "baton new", 0).contains("--kind static"));
     lab["laptop"].put_in_project("drafts/.htaccess", "Require all denied\n");
-    assert!(typed(&lab, "baton deploy --version v1", 0).contains("anybody can read drafts"));
-    let users = Client::browse((lab["lb1"].address, 80).into(), 20);
+    assert!(
+        run_on_laptop(&lab, "baton deploy --version v1", 0).contains("anybody can read drafts")
+    );
+    let users = LoadClient::browse((lab["lb1"].address, 80).into(), 20);
     lab["laptop"].put_in_project("index.html", "v2");
-    typed(&lab, "baton deploy --version v2", 0);
-    typed(&lab, "baton server add dev@web3 --yes", 0);
-    assert_eq!(answers(&lab, "1 2 3", "/"), "v2 v2 v2");
-    typed(&lab, "baton rollback", 0);
-    assert_eq!(answers(&lab, "1 2 3", "/"), "v1 v1 v1");
+    run_on_laptop(&lab, "baton deploy --version v2", 0);
+    run_on_laptop(&lab, "baton server add dev@web3 --yes", 0);
+    assert_eq!(responses(&lab, "1 2 3", "/"), "v2 v2 v2");
+    run_on_laptop(&lab, "baton rollback", 0);
+    assert_eq!(responses(&lab, "1 2 3", "/"), "v1 v1 v1");
     assert_none_failed(users);
-    assert!(!answers(&lab, "1", "/.htpasswd").contains("secret"));
+    assert!(!responses(&lab, "1", "/.htpasswd").contains("secret"));
 
     let edited = web1
         .output("echo '# mine' >>/etc/nginx/conf.d/baton-site@web.conf && cat /etc/nginx/conf.d/*");
-    assert!(typed(&lab, create, 0).contains("stays as it is"));
+    assert!(run_on_laptop(&lab, create, 0).contains("stays as it is"));
     assert_eq!(web1.output("cat /etc/nginx/conf.d/*"), edited);
     assert!(
-        typed(&lab, "baton group create two --kind static --servers web1 --port 8000 --yes", 2)
-            .contains("has port 8000")
+        run_on_laptop(
+            &lab,
+            "baton group create two --kind static --servers web1 --port 8000 --yes",
+            2
+        )
+        .contains("has port 8000")
     );
 }
 
@@ -89,71 +95,79 @@ const MOUNT: &str = "chown www-data /mnt/shared && mount --bind /mnt/shared /var
 
 #[test]
 fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
-    let Some(lab) = from_laptop(System::Applications, &["web3"]) else { return };
+    let Some(lab) = start_with_laptop(LabImage::Applications, &["web3"]) else { return };
     let (laptop, lb1) = (&lab["laptop"], &lab["lb1"]);
     lb1.output(
         "sed -i /^bind-address/d /etc/mysql/mariadb.conf.d/50-server.cnf \
         && cp -a /var/lib/mysql /dev/shm && mount --bind /dev/shm/mysql /var/lib/mysql && systemctl start mariadb \
         && mariadb -e 'create database shop; grant all on shop.* to shop identified by \"a $b;c\"'",
     );
-    typed(
+    run_on_laptop(
         &lab,
         "tar -chC /usr/share/wordpress --exclude ./wp-config.php --exclude ./.htaccess . | tar -x",
         0,
     );
     laptop.put_in_project("wp-config.php", WP_CONFIG);
-    typed(&lab, "git init -q && git add wp-config.php", 0);
-    assert!(typed(&lab, "baton new", 0).contains("--persist wp-content/uploads --balancer"));
-    typed(&lab, "echo 'status = [200, 302]' >>baton.toml", 0);
+    run_on_laptop(&lab, "git init -q && git add wp-config.php", 0);
+    assert!(
+        run_on_laptop(&lab, "baton new", 0).contains("--persist wp-content/uploads --balancer")
+    );
+    run_on_laptop(&lab, "echo 'status = [200, 302]' >>baton.toml", 0);
     let deploy = |version: &str| {
         laptop.put_in_project(
             "version.php",
             &format!("<?php error_log('seen in the log'); echo '{version}';"),
         );
-        typed(&lab, &format!("baton deploy --version {version}"), 0)
+        run_on_laptop(&lab, &format!("baton deploy --version {version}"), 0)
     };
 
-    let page = crate::guide::page("sites");
+    let page = crate::guide::read_guide_page("sites");
     let [create] = baton_tests::guide::exact_steps(&page, "PHP");
-    let created = create.run_within(&lab, "{} --yes 2>&1").code(0).stdout;
+    let created = create.run_wrapped(&lab, "{} --yes 2>&1").assert_code(0).stdout;
     assert!(created.contains("users will miss files"), "{created}");
-    open_site(&lab);
-    assert!(!typed(&lab, "printf %s 'a $b;c' | baton env set DB_PASSWORD", 0).contains("warning"));
+    enable_site(&lab);
+    assert!(
+        !run_on_laptop(&lab, "printf %s 'a $b;c' | baton env set DB_PASSWORD", 0)
+            .contains("warning")
+    );
     deploy("v1");
     assert!(lb1.output(WP_INSTALL).contains("Success"));
-    assert!(typed(&lab, "baton status", 0).contains("each server has its own wp-content/uploads"));
+    assert!(
+        run_on_laptop(&lab, "baton status", 0)
+            .contains("each server has its own wp-content/uploads")
+    );
     for server in ["web1", "web2"] {
         lab[server].output(MOUNT);
     }
-    assert!(!typed(&lab, "baton status", 0).contains("miss files"));
+    assert!(!run_on_laptop(&lab, "baton status", 0).contains("miss files"));
     assert_eq!(lb1.output("ls -A /mnt/shared"), "");
 
-    let users = Client::browse_at((lb1.address, 80).into(), "/wp-login.php", 4);
+    let users = LoadClient::browse_at((lb1.address, 80).into(), "/wp-login.php", 4);
     deploy("v2");
-    let held = typed(&lab, "baton server add dev@web3 --yes", 4);
+    let held = run_on_laptop(&lab, "baton server add dev@web3 --yes", 4);
     assert!(
         held.contains("web3 gets no users") && held.contains("web/wp-content/uploads"),
         "{held}"
     );
     lab["web3"]
         .output(&format!("mkdir -p /var/lib/baton-groups/web/wp-content/uploads && {MOUNT}"));
-    assert!(!typed(&lab, "baton server add web3 --yes", 0).contains("not shared"));
-    assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
-    assert!(typed(&lab, "baton logs -n 500", 0).contains("seen in the log"));
+    assert!(!run_on_laptop(&lab, "baton server add web3 --yes", 0).contains("not shared"));
+    assert_eq!(responses(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
+    assert!(run_on_laptop(&lab, "baton logs -n 500", 0).contains("seen in the log"));
     assert!(
-        say(&lab["web1"], "baton server prepare -g web --port 8009 --yes", 0)
+        run_logged(&lab["web1"], "baton server prepare -g web --port 8009 --yes", 0)
             .contains("listen [::]:8009 default_server; listen 8000 ")
     );
     let uploaded = lb1.output(WP_UPLOAD);
     let path = uploaded.rsplit_once("http://lb1").expect(&uploaded).1.split('<').next().unwrap();
-    typed(&lab, "baton rollback", 0);
+    run_on_laptop(&lab, "baton rollback", 0);
     assert_none_failed(users);
-    assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v1 v1 v1");
-    assert_eq!(answers(&lab, "1 2 3", path), "cat cat cat");
+    assert_eq!(responses(&lab, "1 2 3", "/version.php"), "v1 v1 v1");
+    assert_eq!(responses(&lab, "1 2 3", path), "cat cat cat");
 
     lb1.put_file("/mnt/shared/shell.php", "<?php echo 6 * 7, 'run';");
-    assert!(!answers(&lab, "1", "/wp-content/uploads/shell.php").contains("run"));
-    typed(&lab, "printf wrong | baton env set DB_PASSWORD", 3);
+    assert!(!responses(&lab, "1", "/wp-content/uploads/shell.php").contains("run"));
+    run_on_laptop(&lab, "printf wrong | baton env set DB_PASSWORD", 3);
     assert!(lb1.output("curl -s http://lb1/").contains("Hello world"));
     lab["web2"].reboot();
     lab["web2"].wait_for("curl -sf localhost:8000/wp-login.php");

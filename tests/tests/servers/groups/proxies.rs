@@ -1,9 +1,9 @@
 //! Addresses from which a service believes that a request came by HTTPS.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::lab::Lab;
 
-use super::say;
+use super::run_logged;
 use crate::shop::assert_none_failed;
 
 const READY: &str = "service = 'shop'\nready.http = 'http://127.0.0.1:${port}/'\n";
@@ -33,7 +33,7 @@ fn scheme(lab: &Lab, client: &str, server: &str) -> String {
 }
 
 #[test]
-fn gunicorn_trusts_only_its_balancers_and_a_new_one_after_a_restart_under_the_cap() {
+fn gunicorn_trusts_only_its_balancers_and_a_new_one_after_a_rolling_restart() {
     let Some(lab) = start(&["web1", "web2", "lb1", "lb2"]) else { return };
     let web1 = &lab["web1"];
     let schemes = || ["lb1", "lb2", "web2"].map(|client| scheme(&lab, client, "web1"));
@@ -42,25 +42,25 @@ fn gunicorn_trusts_only_its_balancers_and_a_new_one_after_a_restart_under_the_ca
         "/root/shop/baton.toml",
         format!("{READY}run.command = ['gunicorn', '--bind', '[::]:${{port}}', 'shop:app']"),
     );
-    say(
+    run_logged(
         web1,
         "baton group create web --servers web1,web2 --port 8000 --balancer lb1 && baton group set web --min-healthy 1s",
         0,
     );
     lab["lb1"].output("echo 'server { listen 80; location / { include /etc/nginx/baton/web.conf; } }' >/etc/nginx/sites-enabled/default && systemctl reload nginx");
-    say(web1, "baton deploy ./shop", 0);
+    run_logged(web1, "baton deploy ./shop", 0);
     assert_eq!(schemes(), ["https", "http", "http"]);
 
-    let users = Client::browse((lab["lb1"].address, 80).into(), 10);
+    let users = LoadClient::browse((lab["lb1"].address, 80).into(), 10);
     lab["lb2"].output("systemctl start nginx");
     let add = "baton group create web --balancer lb2";
-    assert!(say(web1, add, 0).contains("has restarted, and trusts each balancer"));
+    assert!(run_logged(web1, add, 0).contains("has restarted, and trusts each balancer"));
     assert_none_failed(users);
     assert_eq!(schemes(), ["https", "https", "http"]);
     assert_eq!(scheme(&lab, "lb2", "web2"), "https");
-    assert!(!say(web1, add, 0).contains("restart"));
+    assert!(!run_logged(web1, add, 0).contains("restart"));
 
-    say(
+    run_logged(
         web1,
         &format!("printf ::ffff:{} | baton env set FORWARDED_ALLOW_IPS", lab["web2"].address),
         0,
@@ -68,7 +68,7 @@ fn gunicorn_trusts_only_its_balancers_and_a_new_one_after_a_restart_under_the_ca
     assert_eq!(schemes(), ["http", "http", "https"]);
 }
 
-fn a_container_trusts_its_balancer_and_loopback(engine: &str) {
+fn check_container_trusts_balancer_and_loopback(engine: &str) {
     let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
     let web1 = &lab["web1"];
     let schemes = || {
@@ -79,16 +79,16 @@ fn a_container_trusts_its_balancer_and_loopback(engine: &str) {
     web1.put_image_sources("v1");
     web1.put_file("/root/shop/www/cgi-bin/index.cgi", PAGE);
     web1.put_file("/root/shop/baton.toml", format!("{READY}container.port = 80\n"));
-    say(
+    run_logged(
         web1,
         &format!(
             "baton group create web --kind {engine} --servers web1 --port 8000 --balancer lb1 --yes"
         ),
         0,
     );
-    say(web1, "baton group set web --min-healthy 1s", 0);
+    run_logged(web1, "baton group set web --min-healthy 1s", 0);
     let deploy = |tag: &str| {
-        say(
+        run_logged(
             web1,
             &format!(
                 "cd shop && {engine} build -q --network host -t shop:{tag} . && baton deploy . --image shop:{tag} --allow-downtime"
@@ -107,11 +107,11 @@ fn a_container_trusts_its_balancer_and_loopback(engine: &str) {
 }
 
 #[test]
-fn a_container_of_docker_trusts_its_balancer_and_loopback() {
-    a_container_trusts_its_balancer_and_loopback("docker");
+fn docker_container_trusts_its_balancer_and_loopback() {
+    check_container_trusts_balancer_and_loopback("docker");
 }
 
 #[test]
-fn a_container_of_podman_trusts_its_balancer_and_loopback() {
-    a_container_trusts_its_balancer_and_loopback("podman");
+fn podman_container_trusts_its_balancer_and_loopback() {
+    check_container_trusts_balancer_and_loopback("podman");
 }

@@ -1,13 +1,13 @@
 //! Pages for a single server, for a database with its dumps, and for colleagues.
 
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 use baton_tests::package::uncompressed_package;
 
-use super::{Reader, served, shop};
-use crate::groups::typed;
-use crate::provisioning::bare;
-use crate::shop::within;
+use super::{PageReader, distinct_responses, start_shop};
+use crate::groups::run_on_laptop;
+use crate::provisioning::start_bare_servers;
+use crate::shop::wait_until;
 
 /// Service whose front page lists the tables of its database, and the orders.
 const ORDERS: &str = r#"import http.server, os, subprocess, sys
@@ -24,34 +24,34 @@ const ORDERS_RELEASE: &str = "service = 'shop'\n[run]\ncommand = ['python3', 'sh
 
 #[test]
 fn one_bare_server_gets_a_site_an_update_and_a_rollback_without_a_failed_request() {
-    let Some(lab) = bare(&["web1"], "web1") else { return };
+    let Some(lab) = start_bare_servers(&["web1"], "web1") else { return };
     // certbot brings Python to the server.
     lab[LAPTOP].put_in_project("Procfile", "web: python3 -m http.server --directory pages $PORT\n");
     lab[LAPTOP].put_in_project("pages/index.html", "v1");
-    let mut reader = Reader::of(&lab, "one-server");
-    reader.through("baton deploy");
+    let mut reader = PageReader::new(&lab, "one-server");
+    reader.run_through("baton deploy");
     lab[LAPTOP].output(
         r"systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=append:/tmp/statuses \
         sh -c 'while sleep 0.2; do curl -s -m 30 -o /dev/null -w %{http_code}\\n https://shop.example/; done'",
     );
     lab[LAPTOP].put_in_project("pages/index.html", "v2");
-    reader.through("baton deploy");
-    assert_eq!(served(&lab, "shop.example"), "v2");
-    reader.through("baton rollback");
-    assert_eq!(served(&lab, "shop.example"), "v1");
+    reader.run_through("baton deploy");
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v2");
+    reader.run_through("baton rollback");
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v1");
     assert_eq!(lab[LAPTOP].output("systemctl stop visitors; sort -u /tmp/statuses"), "200");
 }
 
 /// Starts bare servers, on which the group `web` waits for its database.
-fn shop_without_database() -> Option<Lab> {
-    let mut lab = Lab::start_with(System::Surroundings, [LAPTOP])?;
-    lab.switch_to(System::Bare).and_then(|()| lab.add(["web1", "lb1"])).unwrap();
+fn start_shop_without_database() -> Option<Lab> {
+    let mut lab = Lab::start_with(LabImage::SupportHost, [LAPTOP])?;
+    lab.switch_to(LabImage::Bare).and_then(|()| lab.add(["web1", "lb1"])).unwrap();
     let laptop = lab.set_up_laptop(&uncompressed_package());
     lab.start_apt_mirror(laptop, &["nginx", "postgresql", "python3"]);
     lab["web1"].output("apt-get update && apt-get install -y python3 postgresql-client");
     laptop.put_in_project("shop.py", ORDERS);
     laptop.put_in_project("baton.toml", ORDERS_RELEASE);
-    typed(
+    run_on_laptop(
         &lab,
         "mkdir ../dump && baton init acme --with dev@web1 --witness dev@lb1 &&
         baton group create web --servers web1 --port 8000 --second-port 8001 --balancer lb1 --yes &&
@@ -62,51 +62,61 @@ fn shop_without_database() -> Option<Lab> {
 }
 
 #[test]
-fn the_dump_of_a_job_restores_the_database_and_a_cut_dump_changes_nothing() {
-    let Some(lab) = shop_without_database() else { return };
+fn scheduled_dump_restores_the_database_and_a_truncated_dump_changes_nothing() {
+    let Some(lab) = start_shop_without_database() else { return };
     let sql = |text: &str| {
-        typed(
+        run_on_laptop(
             &lab,
             &format!(r#"baton run -g web -- sh -c 'psql "$DATABASE_URL" -c "$0"' "{text}""#),
             0,
         )
     };
     let page = || lab[LAPTOP].output("curl -sf lb1 | xargs");
-    let mut reader = Reader::of(&lab, "postgresql");
-    reader.up_to("createuser").answer(&lab, "s3cr3t-word\ns3cr3t-word\n").code(0);
-    reader.up_to("DATABASE_URL").answer(&lab, "postgresql://shop:s3cr3t-word@lb1/shop").code(0);
+    let mut reader = PageReader::new(&lab, "postgresql");
+    reader
+        .advance_to("createuser")
+        .run_with_input(&lab, "s3cr3t-word\ns3cr3t-word\n")
+        .assert_code(0);
+    reader
+        .advance_to("DATABASE_URL")
+        .run_with_input(&lab, "postgresql://shop:s3cr3t-word@lb1/shop")
+        .assert_code(0);
     sql("create table orders (item text primary key); insert into orders values ('apple')");
-    reader.up_to("PGPASSWORD").answer(&lab, "s3cr3t-word").code(0);
-    reader.through("cat dumps/latest");
-    typed(&lab, "! baton run -g web -- cat /var/lib/baton-groups/dump/dumps/latest", 0);
+    reader.advance_to("PGPASSWORD").run_with_input(&lab, "s3cr3t-word").assert_code(0);
+    reader.run_through("cat dumps/latest");
+    run_on_laptop(&lab, "! baton run -g web -- cat /var/lib/baton-groups/dump/dumps/latest", 0);
 
     sql("insert into orders values ('banana')");
-    typed(&lab, "sed -i 's/30 2 /* * /' ../dump/baton.toml && baton deploy ../dump -g dump", 0);
-    within(150, "a dump by the job", || {
-        typed(&lab, "baton job show nightly -g dump", 0).contains("succeeded")
+    run_on_laptop(
+        &lab,
+        "sed -i 's/30 2 /* * /' ../dump/baton.toml && baton deploy ../dump -g dump",
+        0,
+    );
+    wait_until(150, "a dump by the job", || {
+        run_on_laptop(&lab, "baton job show nightly -g dump", 0).contains("succeeded")
     });
-    typed(&lab, "baton group set dump --jobs off", 0);
+    run_on_laptop(&lab, "baton group set dump --jobs off", 0);
     sql("delete from orders; create table later (item text references orders)");
     assert_eq!(page(), "later orders");
 
     let cut = "baton run -g dump -- sh -c 'head -c -40 dumps/latest >dumps/cut; sh restore.sh cut'";
-    typed(&lab, cut, 1);
+    run_on_laptop(&lab, cut, 1);
     assert_eq!(page(), "later orders");
-    reader.through("--end");
+    reader.run_through("--end");
     assert_eq!(page(), "apple banana orders");
-    reader.through("copy.dump");
-    typed(&lab, "baton run -g dump -- sh restore.sh copy.dump", 0);
+    reader.run_through("copy.dump");
+    run_on_laptop(&lab, "baton run -g dump -- sh restore.sh copy.dump", 0);
     assert_eq!(page(), "apple orders");
 
     lab["lb1"].output("systemctl stop postgresql");
-    within(90, "the problem of the stopped database", || {
+    wait_until(90, "the problem of the stopped database", || {
         lab["web1"].output("baton status").contains("lb1:5432 - no response")
     });
 }
 
 #[test]
 fn colleagues_deploy_with_a_login_or_a_key_until_they_leave() {
-    let Some(lab) = shop(&["colleague"]) else { return };
+    let Some(lab) = start_shop(&["colleague"]) else { return };
     let (laptop, colleague) = (&lab[LAPTOP], &lab["colleague"]);
     colleague.install_package(&uncompressed_package());
     colleague.output("mkdir -p ~/shop ~/.ssh && ssh-keygen -qt ed25519 -N '' -f ~/.ssh/id_ed25519");
@@ -116,24 +126,26 @@ fn colleagues_deploy_with_a_login_or_a_key_until_they_leave() {
         let text = laptop.output(&format!("cat {PROJECT}/{name}"));
         colleague.put_file(&format!("/root/shop/{name}"), text);
     }
-    let mut reader = Reader::of(&lab, "team");
-    reader.up_to("baton connect").run_within(&lab, "cd ~/shop && {}").code(0);
-    let with_login = reader.up_to("baton deploy");
-    with_login.run_within(&lab, "cd ~/shop && printf v2 >VERSION && {}").code(0);
-    assert_eq!(served(&lab, "shop.example"), "v2");
-    assert!(typed(&lab, "baton audit", 0).contains("dev2"));
+    let mut reader = PageReader::new(&lab, "team");
+    reader.advance_to("baton connect").run_wrapped(&lab, "cd ~/shop && {}").assert_code(0);
+    let with_login = reader.advance_to("baton deploy");
+    with_login.run_wrapped(&lab, "cd ~/shop && printf v2 >VERSION && {}").assert_code(0);
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v2");
+    assert!(run_on_laptop(&lab, "baton audit", 0).contains("dev2"));
 
-    let with_key = reader.up_to("BATON_KEY");
+    let with_key = reader.advance_to("BATON_KEY");
     colleague.put_file("/root/dev3.key", laptop.output("cat /home/ann/dev3.key"));
-    with_key.run_within(&lab, "cd ~/shop && printf v3 >VERSION && {}").code(0);
-    assert_eq!(served(&lab, "shop.example"), "v3");
+    with_key.run_wrapped(&lab, "cd ~/shop && printf v3 >VERSION && {}").assert_code(0);
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v3");
 
-    typed(&lab, "printf v3 >VERSION && git commit -qam v3", 0);
-    reader.through("baton deploy");
+    run_on_laptop(&lab, "printf v3 >VERSION && git commit -qam v3", 0);
+    reader.run_through("baton deploy");
     for step in [with_login, with_key] {
-        assert_ne!(step.run_within(&lab, "cd ~/shop && printf v4 >VERSION && {}").code, 0);
+        assert_ne!(step.run_wrapped(&lab, "cd ~/shop && printf v4 >VERSION && {}").code, 0);
     }
     assert_ne!(colleague.shell("ssh -o BatchMode=yes dev2@web1 true").code, 0);
-    assert_eq!(served(&lab, "shop.example"), "v3");
-    within(120, "a status without problems", || laptop.typed("baton status --check").code == 0);
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v3");
+    wait_until(120, "a status without problems", || {
+        laptop.run_as_user("baton status --check").code == 0
+    });
 }

@@ -1,13 +1,13 @@
 //! "From two servers to twenty", behind each balancer.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::debian_package;
 
-use super::{Reader, SHOP, await_deployment, commit, put_shop, served};
-use crate::groups::typed;
-use crate::shop::{assert_none_failed, within};
+use super::{PageReader, SHOP, commit, distinct_responses, put_shop, wait_for_deployment};
+use crate::groups::run_on_laptop;
+use crate::shop::{assert_none_failed, wait_until};
 
 const UNIT: &str = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=/usr/bin/node shop.js 8000\n[Install]\nWantedBy=multi-user.target\n";
 
@@ -37,33 +37,33 @@ fn grow(balancer: &str, configuration: &str, redirection: &str, servers: usize) 
     lab["lb1"].output(&format!("cat /tmp/site {redirection} && systemctl start {balancer}"));
     lab["lb1"].wait_for("curl -sf lb1");
     put_shop(&lab);
-    let users = Client::browse((lab["lb1"].address, 80).into(), 20);
+    let users = LoadClient::browse((lab["lb1"].address, 80).into(), 20);
 
-    let mut reader = Reader::of(&lab, "two-to-twenty");
-    reader.through("adopt");
+    let mut reader = PageReader::new(&lab, "two-to-twenty");
+    reader.run_through("adopt");
     if further.is_empty() {
-        typed(&lab, "baton group set web --min-healthy 1s", 0);
+        run_on_laptop(&lab, "baton group set web --min-healthy 1s", 0);
     }
     commit(&lab, "v2");
-    reader.through("baton deploy");
-    assert_eq!(served(&lab, "lb1"), "v2");
-    reader.through("server add");
-    assert_eq!(served(&lab, "lb1 lb1/GREETING web4:8000/GREETING"), "v1hellohello");
+    reader.run_through("baton deploy");
+    assert_eq!(distinct_responses(&lab, "lb1"), "v2");
+    reader.run_through("server add");
+    assert_eq!(distinct_responses(&lab, "lb1 lb1/GREETING web4:8000/GREETING"), "v1hellohello");
     if !further.is_empty() {
-        typed(
+        run_on_laptop(
             &lab,
             &format!("baton server add dev@{} --like web2 --yes >~/add.log", further.join(" dev@")),
             0,
         );
-        assert_lines(&typed(&lab, "printf v2b >VERSION && baton deploy", 0), 30);
-        typed(&lab, "baton group set web --max-unavailable 4 --min-healthy 2s", 0);
+        assert_max_lines(&run_on_laptop(&lab, "printf v2b >VERSION && baton deploy", 0), 30);
+        run_on_laptop(&lab, "baton group set web --max-unavailable 4 --min-healthy 2s", 0);
     }
     commit(&lab, "v3");
-    reader.up_to("follow").run_within(&lab, "{} --every 5s").code(0);
-    await_deployment(&lab);
-    assert_eq!(served(&lab, "lb1"), "v3");
+    reader.advance_to("follow").run_wrapped(&lab, "{} --every 5s").assert_code(0);
+    wait_for_deployment(&lab);
+    assert_eq!(distinct_responses(&lab, "lb1"), "v3");
 
-    let apply = reader.up_to("lb haproxy");
+    let apply = reader.advance_to("lb haproxy");
     if balancer == "haproxy" {
         apply.follow(&lab, 0);
     }
@@ -73,38 +73,38 @@ fn grow(balancer: &str, configuration: &str, redirection: &str, servers: usize) 
         lab[LAPTOP].output(&format!("for client in 1 2 3 4; do {versions}; done | xargs")),
         "1 1 1 1"
     );
-    reader.up_to("rollout show").run(&lab);
-    reader.through("--wait");
-    assert_eq!(served(&lab, "lb1"), "v4");
+    reader.advance_to("rollout show").run(&lab);
+    reader.run_through("--wait");
+    assert_eq!(distinct_responses(&lab, "lb1"), "v4");
 
-    reader.through("group convert");
+    reader.run_through("group convert");
     push_for_approval(&lab, "v5");
-    typed(&lab, "baton rollout promote && baton rollout show --wait", 0);
-    reader.through("blue-green");
-    typed(&lab, "baton group set web --keep 1s", 0);
+    run_on_laptop(&lab, "baton rollout promote && baton rollout show --wait", 0);
+    reader.run_through("blue-green");
+    run_on_laptop(&lab, "baton group set web --keep 1s", 0);
     push_for_approval(&lab, "v6");
     assert!(
-        typed(&lab, "baton rollout show || true", 0)
+        run_on_laptop(&lab, "baton rollout show || true", 0)
             .contains(&format!("{servers} of {servers} have green ready"))
     );
-    assert_eq!(served(&lab, "lb1"), "v5");
-    assert_lines(&reader.through("--wait"), 30);
-    assert_lines(&reader.through("--reboot"), 60);
-    assert_eq!(served(&lab, "lb1 lb1/GREETING"), "v6hello");
+    assert_eq!(distinct_responses(&lab, "lb1"), "v5");
+    assert_max_lines(&reader.run_through("--wait"), 30);
+    assert_max_lines(&reader.run_through("--reboot"), 60);
+    assert_eq!(distinct_responses(&lab, "lb1 lb1/GREETING"), "v6hello");
     assert_none_failed(users);
 }
 
 fn push_for_approval(lab: &Lab, version: &str) {
     commit(lab, version);
-    within(400, "the question", || {
+    wait_until(400, "the question", || {
         lab["web1"].shell("sleep 1; baton status").stdout.contains("awaits your approval")
     });
 }
 
 #[track_caller]
-fn assert_lines(output: &str, most: usize) {
+fn assert_max_lines(output: &str, max: usize) {
     println!("{} lines", output.lines().count());
-    assert!(output.lines().count() <= most, "{output}");
+    assert!(output.lines().count() <= max, "{output}");
 }
 
 #[test]

@@ -2,50 +2,52 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{Reader, served, shop};
-use crate::groups::typed;
-use crate::shop::within;
+use super::{PageReader, distinct_responses, start_shop};
+use crate::groups::run_on_laptop;
+use crate::shop::wait_until;
 
 #[test]
-fn a_server_comes_and_goes_and_others_reboot_and_get_a_new_baton() {
-    let Some(lab) = shop(&["web3"]) else { return };
-    let mut reader = Reader::of(&lab, "servers");
-    reader.through("server list");
-    assert_eq!(served(&lab, "web3:8000"), "v1");
-    reader.through("leave");
+fn servers_join_leave_reboot_and_upgrade_baton() {
+    let Some(lab) = start_shop(&["web3"]) else { return };
+    let mut reader = PageReader::new(&lab, "servers");
+    reader.run_through("server list");
+    assert_eq!(distinct_responses(&lab, "web3:8000"), "v1");
+    reader.run_through("leave");
     lab["web3"].cut_power();
 
-    let (mut reader, web2) = (Reader::of(&lab, "maintenance"), &lab["web2"]);
+    let (mut reader, web2) = (PageReader::new(&lab, "maintenance"), &lab["web2"]);
     web2.output("systemctl enable ssh");
     // The reboot may end the connection before `ssh` has the exit code.
-    reader.up_to("reboot").run_within(&lab, "ssh dev@web2 sudo touch /run/before && {}");
-    assert_eq!(served(&lab, "shop.example"), "v1");
-    within(120, "the boot", || lab[LAPTOP].typed("ssh dev@web2 test ! -e /run/before").code == 0);
-    typed(
+    reader.advance_to("reboot").run_wrapped(&lab, "ssh dev@web2 sudo touch /run/before && {}");
+    assert_eq!(distinct_responses(&lab, "shop.example"), "v1");
+    wait_until(120, "the boot", || {
+        lab[LAPTOP].run_as_user("ssh dev@web2 test ! -e /run/before").code == 0
+    });
+    run_on_laptop(
         &lab,
         "mkdir ~/Downloads && cp /usr/bin/baton ~ && echo >>~/baton && ~/baton package ~/Downloads --format tar --compression 1",
         0,
     );
-    reader.through("baton upgrade");
+    reader.run_through("baton upgrade");
     assert_eq!(web2.output("cksum </usr/bin/baton"), lab[LAPTOP].output("cksum </home/ann/baton"));
-    assert_eq!(served(&lab, "web2:8000"), "v1");
+    assert_eq!(distinct_responses(&lab, "web2:8000"), "v1");
 }
 
 #[test]
-fn both_web_servers_are_lost_one_after_the_other() {
-    let Some(lab) = shop(&["web4", "web5"]) else { return };
-    let mut reader = Reader::of(&lab, "lost-servers");
+fn mesh_recovers_from_losing_both_web_servers_one_after_the_other() {
+    let Some(lab) = start_shop(&["web4", "web5"]) else { return };
+    let mut reader = PageReader::new(&lab, "lost-servers");
     let lose = |name: &str, witness: &str| {
         lab[witness].wait_for(r#"baton status -o json | grep '"voters_to_spare":1'"#);
         lab[name].cut_power();
         lab[witness].wait_for("baton status | grep '3, 2 connected'");
     };
     lose("web2", "web1");
-    reader.through("replace web2");
+    reader.run_through("replace web2");
     lose("web1", "web4");
     let key = lab[LAPTOP].output("grep -E '(-.*){13}' /home/ann/init.log");
-    reader.up_to("recover").answer(&lab, &key).code(0);
-    reader.through("export");
-    typed(&lab, "printf v2 >VERSION && baton deploy", 0);
-    assert_eq!(served(&lab, "shop.example web5:8000"), "v2v2");
+    reader.advance_to("recover").run_with_input(&lab, &key).assert_code(0);
+    reader.run_through("export");
+    run_on_laptop(&lab, "printf v2 >VERSION && baton deploy", 0);
+    assert_eq!(distinct_responses(&lab, "shop.example web5:8000"), "v2v2");
 }

@@ -1,11 +1,11 @@
 //! The admin of Django, with neither `SECURE_PROXY_SSL_HEADER` nor `CSRF_TRUSTED_ORIGINS`. The update changes a style sheet and a
 //! script, whose names WhiteNoise takes from their content.
 
-use baton_tests::browser::Action::{Attach, Click, Download, Fill, Open, See};
+use baton_tests::browser::BrowserAction::{Attach, Click, Download, Fill, Open, See};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{Database, Journey, typed};
+use super::{Database, Journey, run_on_laptop};
 
 const REQUIREMENTS: &str =
     "django==4.2.16\ngunicorn==23.0.0\nwhitenoise==6.7.0\npsycopg2-binary==2.9.10\n";
@@ -44,29 +44,29 @@ urlpatterns += [path("", to("/admin/")), path("favicon.ico", to("/static/admin/i
 END
 "#;
 
-fn project(lab: &Lab) -> bool {
+fn put_project(lab: &Lab) -> bool {
     [LAPTOP, "web1"].into_iter().for_each(|name| lab[name].put_wheels("3.13", REQUIREMENTS));
     lab[LAPTOP].put_in_project("requirements.txt", REQUIREMENTS);
-    typed(lab, PROJECT, 0);
+    run_on_laptop(lab, PROJECT, 0);
     lab["web1"].put_mirror(&["python=3.13"]).then(|| lab["web1"].use_mirror()).is_some()
 }
 
 #[test]
 #[rustfmt::skip]
-fn the_admin_of_django_works_through_an_update_and_a_rollback() {
+fn django_admin_works_through_an_update_and_a_rollback() {
     Journey {
         packages: &[],
         database: Database::Postgres,
-        project,
+        project: put_project,
         after_new: "grep -x 'python = \"3.13\"' baton.toml",
         after_deploy: "baton run -- env DJANGO_SUPERUSER_PASSWORD=pw venv/bin/python manage.py createsuperuser --noinput --username ann --email ann@shop.example",
         uploads: Some("media"),
-        first: &[
+        first_actions: &[
             Open("/"), Fill("#id_username", "ann"), Fill("#id_password", "pw"), Click("[type=submit]"), See("Site administration"),
             Open("/admin/notes/note/add/"), Fill("#id_title", "cat"), Attach("#id_file"), Click("[name=_continue]"), See("was added successfully"),
         ],
-        round: &[Download(".file-upload a"), Fill("#id_title", "dog"), Click("[name=_continue]"), See("was changed successfully")],
+        repeated_actions: &[Download(".file-upload a"), Fill("#id_title", "dog"), Click("[name=_continue]"), See("was changed successfully")],
         update: ("sed -i s/1/2/ notes/static/* && echo 'admin.site.site_header = \"second edition\"' >>notes/admin.py", "/admin/login/"),
     }
-    .take();
+    .run();
 }

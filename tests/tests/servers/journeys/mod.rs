@@ -5,13 +5,13 @@ mod django;
 mod next;
 mod wordpress;
 
-use baton_tests::browser::{Action, Browser};
+use baton_tests::browser::{Browser, BrowserAction};
 use baton_tests::guide::exact_steps;
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, System};
+use baton_tests::lab::{Lab, LabImage};
 use baton_tests::package::uncompressed_package;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
 const README: &str = include_str!("../../../../README.md");
 const DOMAIN: &str = "shop.example";
@@ -50,20 +50,23 @@ struct Journey {
     /// Directory that the servers share.
     uploads: Option<&'static str>,
     /// Login and upload.
-    first: &'static [Action],
+    first_actions: &'static [BrowserAction],
     /// Actions that are repeated until the end.
-    round: &'static [Action],
+    repeated_actions: &'static [BrowserAction],
     /// Line that changes the project, and the path that then shows "second edition".
     update: (&'static str, &'static str),
 }
 
 impl Journey {
-    fn take(&self) {
+    fn run(&self) {
         let Some(lab) = self.start_lab() else { return };
         self.set_up(&lab);
-        let Some(browser) =
-            Browser::start(&lab[LAPTOP], (DOMAIN, &lab["lb1"]), self.first, self.round)
-        else {
+        let Some(browser) = Browser::start(
+            &lab[LAPTOP],
+            (DOMAIN, &lab["lb1"]),
+            self.first_actions,
+            self.repeated_actions,
+        ) else {
             return;
         };
         let ([deploy, roll_back, _, _], (change, path)) =
@@ -75,7 +78,7 @@ impl Journey {
                     .contains("second edition")
             })
         };
-        typed(&lab, change, 0);
+        run_on_laptop(&lab, change, 0);
         deploy.follow(&lab, 0);
         assert_eq!(are_updated(), [true; 4]);
         roll_back.follow(&lab, 0);
@@ -84,12 +87,12 @@ impl Journey {
     }
 
     fn start_lab(&self) -> Option<Lab> {
-        let mut lab = Lab::start_with(System::Surroundings, [LAPTOP])?;
-        lab.switch_to(System::Bare).and_then(|()| lab.add(["web1", "web2", "lb1"])).unwrap();
+        let mut lab = Lab::start_with(LabImage::SupportHost, [LAPTOP])?;
+        lab.switch_to(LabImage::Bare).and_then(|()| lab.add(["web1", "web2", "lb1"])).unwrap();
         let laptop = lab.set_up_laptop(&uncompressed_package());
         lab.start_apt_mirror(laptop, &[&["nginx certbot"], self.packages].concat());
         lab.start_authority(90 * 24 * 3600);
-        lab.lead(DOMAIN, &["lb1"]);
+        lab.point_domain(DOMAIN, &["lb1"]);
         self.database.start(&lab);
         laptop.put_in_project(
             ".env.production",
@@ -101,9 +104,10 @@ impl Journey {
     fn set_up(&self, lab: &Lab) {
         let [init, new, create, import, deploy] = exact_steps(README, "Set it up");
         init.follow(lab, 0);
-        let options = advised_options(&new.run(lab).code(0).stdout);
-        typed(lab, self.after_new, 0);
-        let created = create.run_within(lab, &format!("{{}} {options} --yes 2>&1")).code(0).stdout;
+        let options = suggested_options(&new.run(lab).assert_code(0).stdout);
+        run_on_laptop(lab, self.after_new, 0);
+        let created =
+            create.run_wrapped(lab, &format!("{{}} {options} --yes 2>&1")).assert_code(0).stdout;
         assert!(
             created.contains("install the packages nginx")
                 && created.contains("has its certificate"),
@@ -116,15 +120,15 @@ impl Journey {
         {
             lab[server].output(&format!("chmod 777 /mnt/shared && mount --bind /mnt/shared /var/lib/baton-groups/web/{uploads}"));
         }
-        typed(lab, self.after_deploy, 0);
+        run_on_laptop(lab, self.after_deploy, 0);
     }
 }
 
 /// Returns the `--kind` and `--persist` of the command that `baton new` has printed.
-fn advised_options(output: &str) -> String {
+fn suggested_options(output: &str) -> String {
     let command = output.lines().find(|line| line.contains("baton group create")).expect(output);
-    let words = Vec::from_iter(command.split_whitespace());
-    Vec::from_iter(words.windows(2).filter(|pair| ["--kind", "--persist"].contains(&pair[0])))
+    let args = Vec::from_iter(command.split_whitespace());
+    Vec::from_iter(args.windows(2).filter(|pair| ["--kind", "--persist"].contains(&pair[0])))
         .concat()
         .join(" ")
 }

@@ -1,6 +1,6 @@
 //! Next.js, whose update changes the names of a style sheet and of a script.
 
-use baton_tests::browser::Action::{Open, See};
+use baton_tests::browser::BrowserAction::{Open, See};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 
@@ -22,7 +22,7 @@ const BUILD: &str = r#"mkdir -p ../next/pages ../next/public && cd ../next && ex
     done
     cd ../files"#;
 
-fn project(lab: &Lab) -> bool {
+fn put_project(lab: &Lab) -> bool {
     lab[LAPTOP].fetch(BUILD, "/home/ann/built");
     lab[LAPTOP]
         .output(&format!("cp -a /home/ann/built/first/. {PROJECT} && chown -R ann: /home/ann"));
@@ -33,17 +33,17 @@ fn project(lab: &Lab) -> bool {
 }
 
 #[test]
-fn no_page_of_next_js_lacks_a_file_in_an_update_and_a_rollback() {
+fn next_js_assets_stay_available_during_update_and_rollback() {
     Journey {
         packages: &["--no-install-recommends nodejs"],
         database: Database::None,
-        project,
+        project: put_project,
         after_new: "grep server.js baton.toml",
         after_deploy: "true",
         uploads: None,
-        first: &[Open("/")],
-        round: &[Open("/"), Open("/"), See("edition")],
+        first_actions: &[Open("/")],
+        repeated_actions: &[Open("/"), Open("/"), See("edition")],
         update: ("rm -r .next && cp -a ../built/second/.next .", "/"),
     }
-    .take();
+    .run();
 }

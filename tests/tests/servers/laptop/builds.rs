@@ -3,10 +3,10 @@
 use std::process::Stdio;
 
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::package::debian_package;
 
-use super::{assert_has, say};
+use super::{assert_contains_all, run_as_user};
 
 /// Project whose build writes a variable into its page and a token into a file, and waits while the server has `/srv/hold`.
 const RELEASE: &str = r#"
@@ -28,9 +28,13 @@ fn start(groups: &[&str]) -> Option<Lab> {
     let laptop = lab.set_up_laptop(&package);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("settings.py", "canary-in-source");
-    say(laptop, &format!("git init -qb main && {COMMIT} && baton init acme --with dev@web1"), 0);
+    run_as_user(
+        laptop,
+        &format!("git init -qb main && {COMMIT} && baton init acme --with dev@web1"),
+        0,
+    );
     for (port, group) in (8000..).zip(groups) {
-        say(
+        run_as_user(
             laptop,
             &format!(
                 "baton group create {group} --servers web1 --port {port} && baton group set {group} --min-healthy 1s --allow-downtime"
@@ -45,57 +49,69 @@ fn start(groups: &[&str]) -> Option<Lab> {
 fn a_build_is_reused_only_with_the_same_variables() {
     let Some(lab) = start(&["web", "staging"]) else { return };
     let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
-    let commit = say(laptop, "git rev-parse HEAD", 0).trim().to_owned();
+    let commit = run_as_user(laptop, "git rev-parse HEAD", 0).trim().to_owned();
     let version = &commit[..12];
     let page = |port: u16| web.output(&format!("curl -sf 127.0.0.1:{port}"));
-    say(
+    run_as_user(
         laptop,
         "for g in web staging; do printf api-of-$g | baton env set API -g $g --build; printf same-token | baton env set TOKEN -g $g --build=only; done",
         0,
     );
-    say(laptop, "baton deploy -g staging", 0);
+    run_as_user(laptop, "baton deploy -g staging", 0);
     assert_eq!(page(8001), format!("api-of-staging {version} {commit}"));
-    say(laptop, "baton run -g staging -- printenv TOKEN", 1);
+    run_as_user(laptop, "baton run -g staging -- printenv TOKEN", 1);
 
-    assert_has(
-        &say(laptop, &format!("baton plan {version} -g web"), 0),
+    assert_contains_all(
+        &run_as_user(laptop, &format!("baton plan {version} -g web"), 0),
         &["the values that staging has for API,"],
     );
-    assert_has(&say(laptop, "baton deploy -g web", 0), &["other values for API, so"]);
+    assert_contains_all(
+        &run_as_user(laptop, "baton deploy -g web", 0),
+        &["other values for API, so"],
+    );
     assert_eq!(page(8000), format!("api-of-web {version}-build2 {commit}"));
 
-    assert_has(
-        &say(laptop, "printf api-of-web | baton env set API -g staging", 0),
+    assert_contains_all(
+        &run_as_user(laptop, "printf api-of-web | baton env set API -g staging", 0),
         &["To build it anew"],
     );
-    assert_has(&say(laptop, "baton deploy -g staging", 0), &["-build2 was built before"]);
+    assert_contains_all(
+        &run_as_user(laptop, "baton deploy -g staging", 0),
+        &["-build2 was built before"],
+    );
     assert_eq!(page(8001), page(8000));
 
-    say(laptop, "printf later | baton env set WAITS -g web --no-restart", 0);
-    assert!(!say(laptop, "printf next-token | baton env set TOKEN -g web", 0).contains("restarts"));
+    run_as_user(laptop, "printf later | baton env set WAITS -g web --no-restart", 0);
+    assert!(
+        !run_as_user(laptop, "printf next-token | baton env set TOKEN -g web", 0)
+            .contains("restarts")
+    );
 
     let sparse = "git sparse-checkout set --no-cone /baton.toml && baton plan -g web";
-    assert_has(&say(laptop, sparse, 0), &["lacks parts of its commit", "settings.py"]);
+    assert_contains_all(
+        &run_as_user(laptop, sparse, 0),
+        &["lacks parts of its commit", "settings.py"],
+    );
 }
 
-fn found_by_others(server: &Server) -> String {
+fn find_secrets_as_nobody(server: &LabServer) -> String {
     let search = "grep -rs canary- /var/tmp /tmp /run/baton-env /var/cache/baton /var/lib/baton";
     server.shell(&format!("setpriv --reuid=nobody --regid=nogroup --clear-groups {search}")).stdout
 }
 
 #[test]
-fn sources_and_secrets_reach_no_other_user_and_no_journal_and_end_with_their_build() {
+fn sources_and_secrets_leak_to_no_user_or_journal_and_are_deleted_after_the_build() {
     let Some(lab) = start(&["web"]) else { return };
     let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
-    say(laptop, "baton env set KEY=canary-argument", 2);
-    say(laptop, "baton env set KEY canary_argument </dev/null", 2);
-    say(
+    run_as_user(laptop, "baton env set KEY=canary-argument", 2);
+    run_as_user(laptop, "baton env set KEY canary_argument </dev/null", 2);
+    run_as_user(
         laptop,
         "baton --ssh dev@web1 follow git+https://ann:canary-password@127.0.0.1/shop -g web",
         2,
     );
-    say(laptop, "printf canary-of-build | baton env set TOKEN --build=only", 0);
-    say(
+    run_as_user(laptop, "printf canary-of-build | baton env set TOKEN --build=only", 0);
+    run_as_user(
         laptop,
         "git config --global url.file://$PWD.insteadOf https://ann:canary-password@127.0.0.1/shop",
         0,
@@ -103,9 +119,9 @@ fn sources_and_secrets_reach_no_other_user_and_no_journal_and_end_with_their_bui
 
     web.output("touch /srv/hold");
     let deploy = "baton deploy git+https://ann:canary-password@127.0.0.1/shop#main";
-    let mut deploying = laptop.typing(deploy).stdin(Stdio::null()).spawn().unwrap();
+    let mut deploying = laptop.user_command(deploy).stdin(Stdio::null()).spawn().unwrap();
     web.wait_for("grep -qs canary-of-build /var/tmp/baton-checkout-*/files/.npmrc");
-    assert_eq!(found_by_others(web), "");
+    assert_eq!(find_secrets_as_nobody(web), "");
     // This process is the one that has started the build.
     web.output("kill -9 $(ps -o ppid= -C systemd-run)");
     assert!(!deploying.wait().unwrap().success());
@@ -115,27 +131,30 @@ fn sources_and_secrets_reach_no_other_user_and_no_journal_and_end_with_their_bui
     // `script` gives the command a terminal, and ssh would take ~V for a key of its own.
     let typed = r#"shown() { timeout 50 sh -c "until grep -qs '$1' ~/screen; do sleep 0.1; done"; }
         (shown 'Value of'; printf '~Vx9\npass\n'; shown 'KEY for') | timeout 60 script -qefc 'baton env set KEY' ~/screen"#;
-    say(laptop, typed, 0);
+    run_as_user(laptop, typed, 0);
     web.output("rm /srv/hold");
-    say(laptop, "baton deploy", 0);
-    assert_eq!(say(laptop, "baton run -- printenv KEY", 0), "~Vx9\npass\n");
+    run_as_user(laptop, "baton deploy", 0);
+    assert_eq!(run_as_user(laptop, "baton run -- printenv KEY", 0), "~Vx9\npass\n");
 }
 
 #[test]
-fn init_adds_servers_to_the_mesh_that_the_directory_knows() {
+fn init_adds_servers_to_the_mesh_that_the_project_is_connected_to() {
     let Some(lab) = start(&[]) else { return };
     let laptop = &lab[LAPTOP];
-    assert_has(
-        &say(laptop, "baton init other --with dev@web2", 2),
+    assert_contains_all(
+        &run_as_user(laptop, "baton init other --with dev@web2", 2),
         &["in the mesh acme", "baton connect --forget"],
     );
     lab["web1"].output("systemctl stop ssh");
-    assert_has(&say(laptop, "baton init acme --with dev@web2", 2), &["may still exist"]);
+    assert_contains_all(
+        &run_as_user(laptop, "baton init acme --with dev@web2", 2),
+        &["may still exist"],
+    );
     lab["web2"].output("! test -e /usr/bin/baton");
     lab["web1"].output("systemctl start ssh");
-    assert!(!say(laptop, "baton init acme --with dev@web2", 0).contains("has founded"));
-    assert_has(
-        &say(laptop, "baton server list; baton connect", 0),
+    assert!(!run_as_user(laptop, "baton init acme --with dev@web2", 0).contains("has founded"));
+    assert_contains_all(
+        &run_as_user(laptop, "baton server list; baton connect", 0),
         &["\nweb1 ", "\nweb2 ", "dev@web1, or else dev@web2"],
     );
 }
@@ -154,16 +173,19 @@ http = "http://127.0.0.1:${port}/"
 "#;
 
 #[test]
-fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_for_the_next() {
+fn dependencies_are_installed_once_per_lock_file_and_builds_cannot_change_them() {
     let Some(lab) = super::start(&[]) else { return };
     let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
     laptop.put_in_project("baton.toml", WITH_INSTALL);
-    say(
+    run_as_user(
         laptop,
         "baton group create web --servers web1,web2 --port 8000 --persist media --separate-files && baton group set web --min-healthy 200ms",
         0,
     );
-    assert_has(&say(laptop, "baton deploy", 2), &["none of the files in build.install_from"]);
+    assert_contains_all(
+        &run_as_user(laptop, "baton deploy", 2),
+        &["none of the files in build.install_from"],
+    );
     let mut last = String::new();
     for (line, installs, page) in [
         ("echo one >lock && baton deploy", true, "lock one v1 made still v1"),
@@ -171,14 +193,14 @@ fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_
         ("baton deploy --clean-build", true, "lock one v2 made still v2"),
         ("echo two >lock && baton deploy", true, "lock two v2 made still v2"),
     ] {
-        assert_eq!(say(laptop, line, 0).contains("installs now"), installs, "{line}");
+        assert_eq!(run_as_user(laptop, line, 0).contains("installs now"), installs, "{line}");
         assert_eq!(web1.output("curl -sf web2:8000"), page);
         let inode = web1.output("stat -c %i /var/lib/baton/current/web/lib/still");
         assert!(installs || inode == last, "an installed file was packed again");
         last = inode;
     }
-    assert_has(
-        &say(
+    assert_contains_all(
+        &run_as_user(
             laptop,
             "rm lock && touch .npmrc && sed -i 's/echo installs now/cat VERSION/' baton.toml && baton deploy",
             2,
@@ -186,9 +208,9 @@ fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_
         &["has seen only .npmrc"],
     );
     let back = "echo two >lock && rm .npmrc && sed -i 's/cat VERSION;/echo installs now;/' baton.toml && echo v3 >VERSION && baton deploy";
-    assert_has(&say(laptop, back, 0), &["the dependencies are installed already"]);
+    assert_contains_all(&run_as_user(laptop, back, 0), &["the dependencies are installed already"]);
     web1.wait_for("test $(find /var/lib/baton-groups/.web.baton -maxdepth 1 -type d -name '[0-9]*' | wc -l) = 4");
-    say(laptop, "baton group remove web --yes", 0);
+    run_as_user(laptop, "baton group remove web --yes", 0);
     web1.wait_for("test ! -e /var/cache/baton/+installed/web");
 }
 
@@ -207,13 +229,13 @@ http = "http://127.0.0.1:${port}/"
 "#;
 
 #[test]
-fn compilers_keep_their_caches_within_a_group_until_a_clean_build_has_installed_anew() {
+fn compiler_caches_are_kept_per_group_until_a_clean_build_succeeds() {
     let Some(lab) = super::start(&[]) else { return };
     let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
     laptop.put_in_project("baton.toml", WITH_CACHES);
     laptop.put_in_project("package.json", "{}");
     for (group, port) in [("web", 8000), ("staging", 8001)] {
-        say(
+        run_as_user(
             laptop,
             &format!(
                 "baton group create {group} --servers web1,web2 --port {port} && baton group set {group} --min-healthy 200ms"
@@ -222,13 +244,13 @@ fn compilers_keep_their_caches_within_a_group_until_a_clean_build_has_installed_
         );
     }
     let deploy = |version: &str, options: &str, code| {
-        say(laptop, &format!("echo {version} >VERSION && baton deploy {options}"), code);
+        run_as_user(laptop, &format!("echo {version} >VERSION && baton deploy {options}"), code);
         web1.output("curl -sf web2:8000")
     };
     assert_eq!(deploy("v1", "-g web", 0), "v1 / v1");
     laptop.put_in_project("broken", "");
     deploy("v2", "-g web", 2);
-    say(laptop, "rm broken", 0);
+    run_as_user(laptop, "rm broken", 0);
     deploy("v3", "-g staging", 0);
     assert_eq!(web1.output("curl -sf web2:8001"), "v3 / v3");
 

@@ -2,13 +2,13 @@
 
 mod builds;
 mod commands;
-mod cuts;
+mod lost_connections;
 pub(crate) mod readme;
 mod runtimes;
 mod team;
 
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 
 const GUIDE: &str = include_str!("../../../../docs/guide/laptop.md");
 
@@ -40,24 +40,24 @@ def app(request, answer):
 /// Starts these machines and a laptop with the project, and founds a mesh of `web1`, `web2` and `lb1` from it.
 fn start(more: &[&'static str]) -> Option<Lab> {
     let lab = Lab::start(["web1", "web2", "lb1", LAPTOP].into_iter().chain(more.iter().copied()))?;
-    let laptop = lab.set_up_laptop_and(&["web1", "web2", "lb1"]);
+    let laptop = lab.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
     for (path, text) in
         [("baton.toml", RELEASE), ("shop.py", SHOP), ("VERSION", "v1"), (".env", "KEY=s3cr3t")]
     {
         laptop.put_in_project(path, text);
     }
-    assert!(say(laptop, "baton status", 1).contains("baton connect USER@SERVER"));
-    say(laptop, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1", 0);
+    assert!(run_as_user(laptop, "baton status", 1).contains("baton connect USER@SERVER"));
+    run_as_user(laptop, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1", 0);
     Some(lab)
 }
 
 /// Types a line, and returns all its output. It must end with this exit code.
 #[track_caller]
-fn say(laptop: &Server, line: &str, code: i32) -> String {
-    laptop.typed(&format!("({line}) 2>&1")).code(code).stdout
+fn run_as_user(laptop: &LabServer, line: &str, code: i32) -> String {
+    laptop.run_as_user(&format!("({line}) 2>&1")).assert_code(code).stdout
 }
 
 #[track_caller]
-pub(crate) fn assert_has(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains_all(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }

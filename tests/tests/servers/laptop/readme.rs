@@ -1,11 +1,11 @@
 //! The README, word for word, with a project of Django.
 
-use baton_tests::guide::{Step, exact_steps, steps};
+use baton_tests::guide::{GuideStep, exact_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::debian_package;
 
-use super::{assert_has, say};
+use super::{assert_contains_all, run_as_user};
 
 const README: &str = include_str!("../../../../README.md");
 
@@ -50,11 +50,11 @@ const VISITORS: &str = r"systemd-run --unit=visitors -p RuntimeMaxSec=600 -p Sta
 
 /// Python with which the project runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Python {
+pub(crate) enum PythonSource {
     /// The one that `baton new` proposes, from a mirror.
-    OfRelease,
+    Bundled,
     /// Debian's own, which takes half the time.
-    OfServers,
+    System,
 }
 
 /// Writes the project, and gives `web1` its packages.
@@ -63,30 +63,35 @@ pub(crate) fn put_django(lab: &Lab) {
     // Debian 11 has the oldest Python.
     lab["web1"].put_wheels("3.9", &format!("{REQUIREMENTS}typing_extensions"));
     laptop.put_file("/tmp/settings", SETTINGS);
-    say(laptop, PROJECT, 0);
+    run_as_user(laptop, PROJECT, 0);
     laptop.put_in_project("requirements.txt", REQUIREMENTS);
     laptop.put_in_project("shop/urls.py", &urls(GREETING, GREETING));
 }
 
 /// Follows the section "Set it up".
-pub(crate) fn set_up(lab: &Lab, python: Python) {
+pub(crate) fn set_up(lab: &Lab, python: PythonSource) {
     let laptop = &lab[LAPTOP];
     put_django(lab);
     lab.start_authority(90 * 24 * 3600);
-    lab.lead("shop.example", &["lb1"]);
+    lab.point_domain("shop.example", &["lb1"]);
     let setup = steps(README, "Set it up");
-    assert_eq!(setup.iter().filter(|it| matches!(it, Step::Run { server: LAPTOP, .. })).count(), 5);
-    let mut said = String::new();
+    assert_eq!(
+        setup.iter().filter(|step| matches!(step, GuideStep::Run { server: LAPTOP, .. })).count(),
+        5
+    );
+    let mut output = String::new();
     for step in &setup {
-        let Step::Run { command, .. } = step else { panic!("no file is edited on any server") };
-        if python == Python::OfServers {
-            laptop.typed("sed -i '/^python = /d' baton.toml");
+        let GuideStep::Run { command, .. } = step else {
+            panic!("no file is edited on any server")
+        };
+        if python == PythonSource::System {
+            laptop.run_as_user("sed -i '/^python = /d' baton.toml");
         }
         let line = if command.contains("group create") { "{} --yes" } else { "{}" };
-        said += &step.run_within(lab, line).code(0).stdout;
+        output += &step.run_wrapped(lab, line).assert_code(0).stdout;
     }
-    assert_has(
-        &said,
+    assert_contains_all(
+        &output,
         &[
             "Recovery key",
             "found Django",
@@ -96,62 +101,68 @@ pub(crate) fn set_up(lab: &Lab, python: Python) {
             "done: 2 of 2",
         ],
     );
-    assert!(!said.contains("node.toml") && !said.contains("warning"), "{said}");
+    assert!(!output.contains("node.toml") && !output.contains("warning"), "{output}");
     laptop.wait_for("curl -sfL shop.example | grep -x 'hello there' && curl -sf https://shop.example/static/admin/css/base.css");
     assert_eq!(laptop.output(UPLOAD), "20000000");
     laptop.output("! test -e /var/lib/baton/mesh");
-    assert_has(&say(laptop, "baton audit", 0), &["dev"]);
+    assert_contains_all(&run_as_user(laptop, "baton audit", 0), &["dev"]);
 }
 
 #[test]
-fn the_program_of_the_archive_runs_the_demo_and_the_five_commands() {
+fn archive_binary_runs_the_demo_and_the_five_setup_commands() {
     let Some(lab) = Lab::start(["web1", "web2", "lb1", LAPTOP]) else { return };
     let laptop = lab.set_up_laptop(&debian_package());
     laptop.output("baton package /tmp --format tar --compression 1 && dpkg --purge baton");
-    say(
+    run_as_user(
         laptop,
         "mkdir -p ~/.local/bin && tar -xzf /tmp/baton-*.tar.gz -C ~/.local/bin --strip-components=1",
         0,
     );
-    say(laptop, "baton demo --nodes 3", 0);
+    run_as_user(laptop, "baton demo --nodes 3", 0);
     if lab["web1"].put_mirror(&["python=3.13"]) {
         lab["web1"].use_mirror();
-        set_up(&lab, Python::OfRelease);
-        assert_has(&say(laptop, "baton run -- python --version", 0), &["Python 3.13."]);
+        set_up(&lab, PythonSource::Bundled);
+        assert_contains_all(
+            &run_as_user(laptop, "baton run -- python --version", 0),
+            &["Python 3.13."],
+        );
     }
 }
 
 #[test]
-fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
+fn five_commands_deploy_a_django_project_and_a_bad_release_rolls_back() {
     let Some(lab) = Lab::start(["web1", "web2", "web3", "lb1", LAPTOP]) else { return };
     let laptop = lab.set_up_laptop(&debian_package());
-    set_up(&lab, Python::OfServers);
+    set_up(&lab, PythonSource::System);
     let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
     laptop.output(VISITORS);
     let statuses = || laptop.output("cut -d ' ' -f 2 /tmp/statuses | sort -u | xargs");
 
     // The visit stops this release before it gets any user.
     laptop.put_in_project("shop/urls.py", &urls(FAILURE, FAILURE));
-    assert_has(&deploy.run(&lab).code(3).stdout, &["/ answers 500", "rolled back"]);
+    assert_contains_all(&deploy.run(&lab).assert_code(3).stdout, &["/ answers 500", "rolled back"]);
     assert_eq!(statuses(), "200");
 
     // Only the error guard can stop this one.
     laptop.put_in_project("shop/urls.py", &urls(GREETING, FAILURE));
-    assert_has(
-        &deploy.run_within(&lab, "{} --version no-cart").code(3).stdout,
+    assert_contains_all(
+        &deploy.run_wrapped(&lab, "{} --version no-cart").assert_code(3).stdout,
         &["no-cart has failed ", "--no-error-guard", "rolled back"],
     );
     assert_eq!(statuses(), "200 500");
     laptop.output("systemctl stop visitors");
     laptop.put_in_project("shop/urls.py", &urls("'second'", GREETING));
-    say(laptop, "baton group set web --min-healthy 1s", 0);
+    run_as_user(laptop, "baton group set web --min-healthy 1s", 0);
     deploy.follow(&lab, 0);
     assert_eq!(laptop.output("curl -sf https://shop.example https://shop.example"), "secondsecond");
     roll_back.follow(&lab, 0);
-    assert_has(&add.run(&lab).code(0).stdout, &["web3 runs", "lb1 sends to it"]);
+    assert_contains_all(&add.run(&lab).assert_code(0).stdout, &["web3 runs", "lb1 sends to it"]);
     laptop.output("for i in 1 2 3 4 5 6; do curl -sf https://shop.example | grep -x 'hello there' || exit; done");
-    logs.run_within(&lab, "grep -m 1 ' web3 web: .*Listening at' <(timeout 60 {} 2>&1) && kill $!")
-        .code(0);
+    logs.run_wrapped(
+        &lab,
+        "grep -m 1 ' web3 web: .*Listening at' <(timeout 60 {} 2>&1) && kill $!",
+    )
+    .assert_code(0);
     for server in &lab.servers()[..3] {
         server.output(
             "! grep '^[^#]' /etc/baton/node.toml && ! grep -rs not-for-real /var/cache/baton",

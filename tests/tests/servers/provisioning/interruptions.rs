@@ -2,13 +2,13 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{bare, deploy};
-use crate::groups::typed;
+use super::{deploy, start_bare_servers};
+use crate::groups::run_on_laptop;
 
 const CREATE: &str = "baton group create shop --kind php --servers web1 --port 8000 --balancer web1 --domain shop.example --lines ~/lines --yes";
 
 /// Stands in for a program, and kills the preparation after each call that changes the server, once for each set of arguments.
-const KILLER: &str = r#"#!/bin/sh
+const KILLING_WRAPPER: &str = r#"#!/bin/sh
 PATH=/usr/sbin:/usr/bin:/sbin:/bin "${0##*/}" "$@"; code=$?
 case "${0##*/} $*" in apt-get* | dpkg*--configure* | systemctl\ enable* | systemctl*reload* | nginx\ -t* | id\ -gn*)
   if grep -qa setup-step /proc/$PPID/cmdline && ! grep -qsxF "$0 $*" /root/killed; then echo "$0 $*" >>/root/killed; kill -9 $PPID; fi
@@ -17,19 +17,19 @@ exit $code
 "#;
 
 /// Makes apt fail once, when dpkg has unpacked the packages and configured none.
-const HALFWAY: &str = r#"pre-invoke=test "$DPKG_HOOK_ACTION" != configure || test ! -e /usr/sbin/nginx || ! mkdir /root/halfway"#;
+const FAIL_APT_HALFWAY: &str = r#"pre-invoke=test "$DPKG_HOOK_ACTION" != configure || test ! -e /usr/sbin/nginx || ! mkdir /root/halfway"#;
 
 #[test]
-fn a_repeat_finishes_after_a_kill_at_each_step_and_beside_a_busy_apt() {
-    let Some(lab) = bare(&["web1"], "web1") else { return };
+fn retry_finishes_provisioning_after_a_kill_at_each_step_and_with_a_busy_apt() {
+    let Some(lab) = start_bare_servers(&["web1"], "web1") else { return };
     let web1 = &lab["web1"];
-    typed(
+    run_on_laptop(
         &lab,
         "baton init acme --with dev@web1 && mkdir ~/lines && echo 'php_value[post_max_size] = 7M' >~/lines/php.conf",
         0,
     );
-    web1.put_file("/root/killer", KILLER);
-    web1.put_file("/etc/dpkg/dpkg.cfg.d/halfway", format!("{HALFWAY}\n"));
+    web1.put_file("/root/killer", KILLING_WRAPPER);
+    web1.put_file("/etc/dpkg/dpkg.cfg.d/halfway", format!("{FAIL_APT_HALFWAY}\n"));
     web1.put_file("/etc/apt/apt.conf.d/lean", "APT::Install-Recommends false;\n");
     web1.output("for name in apt-get dpkg systemctl id; do install /root/killer /usr/local/sbin/$name; done");
     // This update has the lock of the lists until baton has met it.
@@ -38,11 +38,11 @@ fn a_repeat_finishes_after_a_kill_at_each_step_and_beside_a_busy_apt() {
     );
     web1.wait_for("test -e /root/busy");
 
-    let mut said = String::new();
+    let mut output = String::new();
     let attempts = (1..=20).find(|_| {
-        said += &typed(&lab, &format!("{CREATE}; echo exit $?"), 0);
+        output += &run_on_laptop(&lab, &format!("{CREATE}; echo exit $?"), 0);
         web1.output("test ! -e /usr/sbin/nginx || install /root/killer /usr/local/sbin/nginx");
-        said.trim_end().ends_with("exit 0")
+        output.trim_end().ends_with("exit 0")
     });
     let killed = web1.output(
         "test -e /root/halfway && cat /root/killed && sed -i s/kill.-9/true/ /usr/local/sbin/*",
@@ -51,23 +51,26 @@ fn a_repeat_finishes_after_a_kill_at_each_step_and_beside_a_busy_apt() {
     assert!(
         attempts.is_some_and(|attempts| attempts <= killed.lines().count() + 2)
             && killed.lines().count() >= 6,
-        "{said}"
+        "{output}"
     );
-    assert!(said.contains("web1: waits for apt") && said.contains("has its certificate"), "{said}");
+    assert!(
+        output.contains("web1: waits for apt") && output.contains("has its certificate"),
+        "{output}"
+    );
     assert_eq!(web1.output("dpkg --audit"), "");
     lab[LAPTOP].put_in_project("index.php", "<?php echo ini_get('post_max_size');");
     deploy(&lab, "shop");
     assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/"), "7M");
-    assert!(!typed(&lab, CREATE, 0).contains("baton will"));
+    assert!(!run_on_laptop(&lab, CREATE, 0).contains("baton will"));
 
     // baton's own files have this directive in both sites, until they give way.
-    typed(
+    run_on_laptop(
         &lab,
         "mkdir ~/lines/{site,domain} && echo 'underscores_in_headers off;' | tee ~/lines/{site,domain}/own.conf && baton group set shop --lines ~/lines --yes",
         0,
     );
     web1.output("rm /etc/nginx/conf.d/baton-site@shop.conf");
-    assert!(typed(&lab, "baton doctor", 4).contains("server prepare -g shop"));
-    typed(&lab, "baton --ssh dev@web1 server prepare -g shop --yes", 0);
-    assert!(!typed(&lab, "baton doctor; true", 0).contains("missing or changed"));
+    assert!(run_on_laptop(&lab, "baton doctor", 4).contains("server prepare -g shop"));
+    run_on_laptop(&lab, "baton --ssh dev@web1 server prepare -g shop --yes", 0);
+    assert!(!run_on_laptop(&lab, "baton doctor; true", 0).contains("missing or changed"));
 }

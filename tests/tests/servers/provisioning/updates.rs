@@ -1,8 +1,8 @@
 //! Updates of a server's packages, by `baton guard --upgrade`.
 
-use baton_tests::lab::System;
+use baton_tests::lab::LabImage;
 
-use crate::groups::{from_laptop, typed};
+use crate::groups::{run_on_laptop, start_with_laptop};
 
 /// Makes the versions 1 and 2 of a package whose configuration file changes. Installs the first, and offers the second.
 const PACKAGES: &str = r#"set -e
@@ -29,13 +29,13 @@ while os.system("grep -qs 'Could not get lock' /var/log/baton-apt.log"):
 
 #[test]
 fn packages_are_updated_despite_an_edited_file_and_a_held_lock() {
-    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+    let Some(lab) = start_with_laptop(LabImage::Standard, &[]) else { return };
     let servers = [&lab["web1"], &lab["web2"]];
     lab["laptop"].put_in_project(
         "baton.toml",
         "service = 'shop'\nrun.command = ['python3', '-m', 'http.server', '${port}']\nready.http = 'http://127.0.0.1:${port}/'\n",
     );
-    typed(
+    run_on_laptop(
         &lab,
         "baton group create web --servers web1,web2 --port 8000 && baton group set web --min-healthy 1s && baton deploy",
         0,
@@ -47,12 +47,12 @@ fn packages_are_updated_despite_an_edited_file_and_a_held_lock() {
     servers[0].output("systemd-run -p RuntimeMaxSec=600 python3 /root/hold.py");
     servers[0].wait_for("test -e /root/busy");
 
-    let said = typed(&lab, "baton guard --all -g web --upgrade", 0);
+    let output = run_on_laptop(&lab, "baton guard --all -g web --upgrade", 0);
     assert!(
-        said.contains("waits for apt")
-            && said.contains("web2: 1 upgraded")
-            && said.contains("done: 2 of 2"),
-        "{said}"
+        output.contains("waits for apt")
+            && output.contains("web2: 1 upgraded")
+            && output.contains("done: 2 of 2"),
+        "{output}"
     );
     for server in servers {
         assert_eq!(

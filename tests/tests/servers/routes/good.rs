@@ -2,23 +2,23 @@
 
 use super::Shop;
 
-const PEOPLE: &str = "2 GET /, 2 GET /item/N, 1 POST /cart";
+const BASE_TRAFFIC: &str = "2 GET /, 2 GET /item/N, 1 POST /cart";
 
 /// Deploys releases in turn: each with its name, its further requests, its lines of code, and its lines of `baton.toml`.
-fn all_are_done(shop: &Shop, releases: &[(&str, &str, &str, &str)]) {
+fn assert_all_deploy(shop: &Shop, releases: &[(&str, &str, &str, &str)]) {
     for (version, more, change, toml) in releases {
-        shop.send(&format!("{PEOPLE}{more}"));
-        shop.await_answers(".", shop.count(".") + 30);
-        let said = shop.deploy(version, change, toml, 0);
-        assert!(!said.contains("for a comparison"), "{said}");
-        shop.typed("baton status --check", 0);
+        shop.set_traffic(&format!("{BASE_TRAFFIC}{more}"));
+        shop.wait_for_responses(".", shop.count_responses(".") + 30);
+        let output = shop.deploy(version, change, toml, 0);
+        assert!(!output.contains("for a comparison"), "{output}");
+        shop.run_on_laptop("baton status --check", 0);
     }
 }
 
 #[test]
-fn files_that_move_and_headers_that_nginx_sends_stop_no_release() {
-    let Some(shop) = Shop::open() else { return };
-    all_are_done(
+fn moved_assets_and_required_proxy_headers_stop_no_release() {
+    let Some(shop) = Shop::start() else { return };
+    assert_all_deploy(
         &shop,
         &[
             ("cdn", "", "style = served = '//cdn.example/a.css'", ""),
@@ -35,14 +35,14 @@ fn files_that_move_and_headers_that_nginx_sends_stop_no_release() {
     shop.0["lb1"]
         .put_file("/etc/nginx/baton-domain/web/static.conf", "location /static/ { root /srv; }");
     shop.0["lb1"].output("chmod -R a+rX /srv/static && systemctl reload nginx");
-    all_are_done(&shop, &[("static", "", "served = null", "")]);
+    assert_all_deploy(&shop, &[("static", "", "served = null", "")]);
 }
 
 #[test]
-fn redirects_and_refusals_that_are_meant_stop_no_release() {
-    let Some(shop) = Shop::open() else { return };
+fn intended_redirects_and_rejections_stop_no_release() {
+    let Some(shop) = Shop::start() else { return };
     let bots = ", 10 GET /item/N bot";
-    all_are_done(
+    assert_all_deploy(
         &shop,
         &[
             (
@@ -71,8 +71,8 @@ fn redirects_and_refusals_that_are_meant_stop_no_release() {
 
 #[test]
 fn a_login_a_scanner_and_slow_requests_stop_no_release() {
-    let Some(shop) = Shop::open() else { return };
-    all_are_done(
+    let Some(shop) = Shop::start() else { return };
+    assert_all_deploy(
         &shop,
         &[
             (

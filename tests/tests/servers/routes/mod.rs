@@ -6,7 +6,7 @@ mod good;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -51,13 +51,13 @@ setTimeout(process.exit, 600000);
 struct Shop(Lab);
 
 impl Shop {
-    fn open() -> Option<Self> {
+    fn start() -> Option<Self> {
         let shop = Self(Lab::start([LAPTOP, "web1", "web2", "lb1"])?);
-        let laptop = shop.0.set_up_laptop_and(&["web1", "web2", "lb1"]);
+        let laptop = shop.0.set_up_laptop_with_servers(&["web1", "web2", "lb1"]);
         laptop.output(&format!("echo {} shop.example >>/etc/hosts", shop.0["lb1"].address));
         laptop.put_file("/root/users.js", USERS);
-        shop.write("v1", "", "");
-        shop.typed(
+        shop.write_release("v1", "", "");
+        shop.run_on_laptop(
             "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
              -addext subjectAltName=DNS:shop.example -keyout ~/key.pem -out ~/chain.pem && \
              baton init acme --with dev@web1,dev@web2 --witness dev@lb1 && \
@@ -69,11 +69,11 @@ impl Shop {
     }
 
     #[track_caller]
-    fn typed(&self, line: &str, code: i32) -> String {
-        typed(&self.0, line, code)
+    fn run_on_laptop(&self, line: &str, code: i32) -> String {
+        run_on_laptop(&self.0, line, code)
     }
 
-    fn write(&self, version: &str, change: &str, toml: &str) {
+    fn write_release(&self, version: &str, change: &str, toml: &str) {
         self.0[LAPTOP].put_in_project("baton.toml", &format!("{RELEASE}{toml}"));
         self.0[LAPTOP]
             .put_in_project("shop.js", &SHOP.replace("VERSION", version).replace("CHANGE", change));
@@ -81,12 +81,12 @@ impl Shop {
 
     #[track_caller]
     fn deploy(&self, version: &str, change: &str, toml: &str, code: i32) -> String {
-        self.write(version, change, toml);
-        self.typed(&format!("baton deploy --version {version} --timeout 5m"), code)
+        self.write_release(version, change, toml);
+        self.run_on_laptop(&format!("baton deploy --version {version} --timeout 5m"), code)
     }
 
     /// Lets users come with a mix such as `9 GET /item/N, 1 POST /pay bot`. `N` stands for a number, and `W` for a word.
-    fn send(&self, mix: &str) {
+    fn set_traffic(&self, mix: &str) {
         self.0[LAPTOP].output(&format!(
             "printf '{mix}' >/root/next && mv /root/next /root/mix && touch /root/answers"
         ));
@@ -95,20 +95,20 @@ impl Shop {
     }
 
     /// Returns the number of the answers that match a pattern, such as `POST .* 200`.
-    fn count(&self, pattern: &str) -> u32 {
+    fn count_responses(&self, pattern: &str) -> u32 {
         self.0[LAPTOP]
             .output(&format!("grep -E '{pattern}' /root/answers | wc -l"))
             .parse()
             .unwrap()
     }
 
-    fn await_answers(&self, pattern: &str, count: u32) {
-        crate::shop::within(240, pattern, || {
-            self.0[LAPTOP].output("sleep 1").is_empty() && self.count(pattern) >= count
+    fn wait_for_responses(&self, pattern: &str, count: u32) {
+        crate::shop::wait_until(240, pattern, || {
+            self.0[LAPTOP].output("sleep 1").is_empty() && self.count_responses(pattern) >= count
         });
     }
 
-    fn running(&self) -> [String; 2] {
+    fn running_versions(&self) -> [String; 2] {
         ["web1", "web2"].map(|server| self.0[server].shell("curl -s localhost:8000/up").stdout)
     }
 }

@@ -1,25 +1,25 @@
 //! Staging and production on the same servers, by the guide's page.
 
-use baton_tests::guide::{Step, exact_steps};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::guide::{GuideStep, exact_steps};
+use baton_tests::lab::{Lab, LabServer};
 
-use super::{RELEASE, assert_version, baton, build, deploy, start, webs};
+use super::{RELEASE, assert_version, baton, build, deploy, start, web_servers};
 
 const GUIDE: &str = include_str!("../../../steps/staging.txt");
 
 const WORKER: &str = "[[worker]]\nname = 'mail'\ncommand = ['sleep', '9999']\n";
 
 /// Returns what the staging service of a server answers; nothing if it is down.
-fn staging(server: &Server) -> String {
+fn staging_version(server: &LabServer) -> String {
     server.shell("curl --silent --fail --max-time 30 127.0.0.1:8001/ready").stdout
 }
 
 /// Returns two servers in both groups, with the release v42 in both.
-fn promoted() -> Option<Lab> {
+fn start_and_promote() -> Option<Lab> {
     let lab = start(&["web1", "web2", "lb1"], "")?;
     let [config, jobs_off, to_staging, promote] = exact_steps(GUIDE, "Deploy and promote");
     config.follow(&lab, 0);
-    for server in webs(&lab) {
+    for server in web_servers(&lab) {
         server.put_file("/etc/shop-staging.env", "");
         server.output("systemctl restart baton");
     }
@@ -35,20 +35,23 @@ fn promoted() -> Option<Lab> {
     Some(lab)
 }
 
-fn follow_all(steps: &[Step<'_>], lab: &Lab) {
+fn follow_all(steps: &[GuideStep<'_>], lab: &Lab) {
     steps.iter().for_each(|step| step.follow(lab, 0));
 }
 
 #[test]
-fn a_broken_staging_group_holds_up_no_rollout_of_production_and_can_be_removed() {
-    let Some(lab) = promoted() else { return };
+fn broken_staging_group_blocks_no_production_rollout_and_can_be_removed() {
+    let Some(lab) = start_and_promote() else { return };
 
     // One server keeps the permit of a release that has failed, and on the other one a person has stopped the service.
     baton(&lab, "group set staging --on-failure pause", 0);
     lab["web1"]
         .put_file("/root/bad/baton.toml", RELEASE.replace("/usr/local/bin/testd", "/bin/false"));
     baton(&lab, "deploy ./bad -g staging --version bad", 4);
-    webs(&lab).find(|it| staging(it) == "v42").unwrap().output("systemctl stop baton-staging");
+    web_servers(&lab)
+        .find(|it| staging_version(it) == "v42")
+        .unwrap()
+        .output("systemctl stop baton-staging");
     deploy(&lab, "v43", "", 0);
     assert_version(&lab, "v43");
 
@@ -58,10 +61,10 @@ fn a_broken_staging_group_holds_up_no_rollout_of_production_and_can_be_removed()
     lab["web1"].wait_for(
         "baton status | grep 'web2 is without .groups.staging.*baton group remove staging'",
     );
-    let refused = baton(&lab, "group remove staging", 2).stderr;
-    assert!(refused.contains("on web1, web2") && refused.contains("--yes"), "{refused}");
+    let rejected = baton(&lab, "group remove staging", 2).stderr;
+    assert!(rejected.contains("on web1, web2") && rejected.contains("--yes"), "{rejected}");
     follow_all(&exact_steps::<1>(GUIDE, "Remove a group"), &lab);
-    for server in webs(&lab) {
+    for server in web_servers(&lab) {
         let units = server.output("systemctl list-units --all --plain --no-legend 'baton-staging*'; ls /etc/systemd/system");
         assert!(!units.contains("baton-staging"), "{}: {units}", server.name);
         assert_eq!(
@@ -78,19 +81,19 @@ fn a_broken_staging_group_holds_up_no_rollout_of_production_and_can_be_removed()
     baton(&lab, "group set staging --jobs off --min-healthy 1s", 0);
     lab["web1"].wait_for("baton group list | grep -E '^staging .*0/1 '");
     baton(&lab, "deploy v43 -g staging", 0);
-    assert_eq!(staging(&lab["web1"]), "v43");
+    assert_eq!(staging_version(&lab["web1"]), "v43");
 }
 
 #[test]
-fn a_group_takes_another_service_and_goes_back_to_the_first() {
+fn group_switches_to_another_service_and_rolls_back_to_the_first() {
     let Some(lab) = start(&["web1", "web2"], "") else { return };
     deploy(&lab, "v1", "", 0);
     deploy(&lab, "v2", "", 0);
     build(&lab, "chat", "");
     lab["web1"].output("cp -r build chat && sed -i s/shop/chat/ chat/baton.toml");
     let [set, replace] = exact_steps(GUIDE, "Give a group another service");
-    let refused = replace.run(&lab).code(2);
-    assert!((refused.stdout + &refused.stderr).contains("baton group set web --service chat"));
+    let rejected = replace.run(&lab).assert_code(2);
+    assert!((rejected.stdout + &rejected.stderr).contains("baton group set web --service chat"));
     follow_all(&[set, replace], &lab);
     assert_version(&lab, "chat");
     baton(&lab, "rollback -g web", 0);

@@ -6,7 +6,7 @@ use baton_tests::guide::{command, exact_steps};
 use baton_tests::lab::Lab;
 use serde_json::Value;
 
-use super::{NOTES, assert_version, baton, deploy, json, start, webs};
+use super::{SCRATCH_DIR, assert_version, baton, deploy, json, start, web_servers};
 
 const GUIDE: &str = include_str!("../../../steps/jobs.txt");
 
@@ -18,9 +18,10 @@ fn job(name: &str, script: &str) -> String {
 }
 
 /// Returns the lines that the jobs have written to a file, on all servers that are on.
-fn lines(lab: &Lab, file: &str) -> Vec<String> {
-    let on = webs(lab).filter(|it| it.is_on());
-    let all: String = on.map(|it| it.shell(&format!("cat {NOTES}/{file}")).stdout).collect();
+fn written_lines(lab: &Lab, file: &str) -> Vec<String> {
+    let on = web_servers(lab).filter(|it| it.is_on());
+    let all: String =
+        on.map(|server| server.shell(&format!("cat {SCRATCH_DIR}/{file}")).stdout).collect();
     let mut lines: Vec<_> = all.lines().map(str::to_owned).collect();
     lines.sort_unstable();
     lines
@@ -29,29 +30,34 @@ fn lines(lab: &Lab, file: &str) -> Vec<String> {
 /// Waits for the next run of a job that is in this state, as `server` knows it. That may take a minute and the time of an election.
 #[track_caller]
 fn wait_for_run(lab: &Lab, server: &str, name: &str, (state, after): (&str, u64)) -> Value {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let shown = json(&lab[server], &format!("job show {name} -g web")).unwrap_or_default();
-        let is_it = |run: &&Value| run["state"] == state && due(run) > after;
-        if let Some(run) = shown["runs"].as_array().and_then(|runs| runs.iter().rfind(is_it)) {
+        let is_match = |run: &&Value| run["state"] == state && due_time(run) > after;
+        if let Some(run) = shown["runs"].as_array().and_then(|runs| runs.iter().rfind(is_match)) {
             return run.clone();
         }
-        assert!(begun.elapsed() < Duration::from_secs(150), "no run of {name} is {state}: {shown}");
+        assert!(
+            started.elapsed() < Duration::from_secs(150),
+            "no run of {name} is {state}: {shown}"
+        );
         std::thread::sleep(Duration::from_millis(500));
     }
 }
 
-fn due(run: &Value) -> u64 {
+fn due_time(run: &Value) -> u64 {
     run["due"]["at"].as_u64().unwrap()
 }
 
 #[test]
-fn a_job_runs_on_one_server_as_its_service_and_one_that_fails_is_a_problem() {
+fn job_runs_on_one_server_as_the_service_user_and_a_failure_is_reported() {
     let Some(lab) = start(&["web1", "web2", "lb1"], "env_file = \"/etc/shop.env\"\n") else {
         return;
     };
-    webs(&lab).for_each(|it| it.put_file("/etc/shop.env", "PASSWORD=correct-horse-battery\n"));
-    let report = format!("echo $(date +%H:%M) $(id -un) $(cat VERSION) $PASSWORD >>{NOTES}/report");
+    web_servers(&lab)
+        .for_each(|web| web.put_file("/etc/shop.env", "PASSWORD=correct-horse-battery\n"));
+    let report =
+        format!("echo $(date +%H:%M) $(id -un) $(cat VERSION) $PASSWORD >>{SCRATCH_DIR}/report");
     let jobs = job("report", &report)
         + &job("broken", "echo no login with $PASSWORD; exit 3")
         + &job("hangs", "sleep 99")
@@ -61,7 +67,7 @@ fn a_job_runs_on_one_server_as_its_service_and_one_that_fails_is_a_problem() {
     let failed = wait_for_run(&lab, "lb1", "broken", ("failed", 0));
     let killed = wait_for_run(&lab, "lb1", "hangs", ("interrupted", 0));
     let user = lab["web1"].output("systemctl show --value -p User baton-web");
-    let written = lines(&lab, "report");
+    let written = written_lines(&lab, "report");
     let [line] = &written[..] else { panic!("{written:?}") };
     assert!(line.ends_with(&format!(" {} v1 correct-horse-battery", user.trim())), "{line}");
     let reason = failed["reason"].as_str().unwrap();
@@ -69,9 +75,9 @@ fn a_job_runs_on_one_server_as_its_service_and_one_that_fails_is_a_problem() {
     assert!(killed["reason"].as_str().unwrap().contains("timeout after 2s"), "{killed}");
 
     let [list, show] = exact_steps(GUIDE, "See what has run");
-    let listed = list.run(&lab).code(0).stdout;
+    let listed = list.run(&lab).assert_code(0).stdout;
     assert!(listed.contains("report") && listed.contains("succeeded"), "{listed}");
-    let shown = show.run(&lab).code(0).stdout;
+    let shown = show.run(&lab).assert_code(0).stdout;
     let (server, journal) = shown.rsplit_once(", on ").unwrap().1.split_once(": ").unwrap();
     lab[server].output(&format!("{} | grep 'job report of web v1'", journal.trim()));
     let status = lab["web1"].shell("baton status").stdout;
@@ -89,35 +95,37 @@ fn a_job_runs_on_one_server_as_its_service_and_one_that_fails_is_a_problem() {
 }
 
 #[test]
-fn a_job_keeps_its_release_and_its_schedule_through_a_rollout_a_kill_and_a_power_cut() {
+fn job_keeps_its_release_and_schedule_through_a_rollout_a_kill_and_a_power_cut() {
     let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
-    let gate = format!("until test -e {NOTES}/go; do sleep 0.2; done");
-    let jobs = job("tick", &format!("echo $(date +%s) $(cat VERSION) >>{NOTES}/ticks"))
+    let gate = format!("until test -e {SCRATCH_DIR}/go; do sleep 0.2; done");
+    let jobs = job("tick", &format!("echo $(date +%s) $(cat VERSION) >>{SCRATCH_DIR}/ticks"))
         + &job(
             "long",
-            &format!("echo begin >>{NOTES}/long; {gate}; echo end $(cat VERSION) >>{NOTES}/long"),
+            &format!(
+                "echo begin >>{SCRATCH_DIR}/long; {gate}; echo end $(cat VERSION) >>{SCRATCH_DIR}/long"
+            ),
         );
     deploy(&lab, "v1", &jobs, 0);
     let long = wait_for_run(&lab, "web1", "long", ("running", 0));
-    let (first, holder) = (due(&long), long["server"].as_str().unwrap());
-    lab[holder].wait_for(&format!("test -e {NOTES}/long"));
+    let (first, holder) = (due_time(&long), long["server"].as_str().unwrap());
+    lab[holder].wait_for(&format!("test -e {SCRATCH_DIR}/long"));
 
     // The run takes no place of the cap, which is 1.
     deploy(&lab, "v2", &jobs, 0);
     assert_version(&lab, "v2");
     lab[holder].output("systemctl kill --kill-who=main --signal=KILL baton");
-    let skipped = due(&wait_for_run(&lab, "web1", "long", ("skipped", first)));
-    webs(&lab).for_each(|it| _ = it.output(&format!("touch {NOTES}/go")));
-    assert_eq!(due(&wait_for_run(&lab, "web1", "long", ("succeeded", 0))), first);
-    assert_eq!(lines(&lab, "long"), ["begin", "end v1"]);
+    let skipped = due_time(&wait_for_run(&lab, "web1", "long", ("skipped", first)));
+    web_servers(&lab).for_each(|server| _ = server.output(&format!("touch {SCRATCH_DIR}/go")));
+    assert_eq!(due_time(&wait_for_run(&lab, "web1", "long", ("succeeded", 0))), first);
+    assert_eq!(written_lines(&lab, "long"), ["begin", "end v1"]);
     wait_for_run(&lab, "web1", "tick", ("succeeded", skipped - 1));
-    let mut ticks = lines(&lab, "ticks");
+    let mut ticks = written_lines(&lab, "ticks");
 
     lab[holder].cut_power();
-    let other = &webs(&lab).find(|it| it.name != holder).unwrap().name;
+    let other = &web_servers(&lab).find(|it| it.name != holder).unwrap().name;
     let next = wait_for_run(&lab, other, "tick", ("succeeded", skipped));
-    assert_eq!((due(&next), &next["version"]), (skipped + 60, &"v2".into()));
-    ticks.extend(lines(&lab, "ticks"));
+    assert_eq!((due_time(&next), &next["version"]), (skipped + 60, &"v2".into()));
+    ticks.extend(written_lines(&lab, "ticks"));
     ticks.sort_unstable();
     ticks.dedup();
     let minute = |line: &String| line.split(' ').next().unwrap().parse::<u64>().unwrap() / 60 * 60;

@@ -11,16 +11,16 @@ mod tasks;
 
 use std::net::SocketAddr;
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::binaries::{ExitOutput, testd_binary};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
-use baton_tests::prober::Prober;
-use baton_tests::programs::{Ended, service};
+use baton_tests::prober::PortProber;
 use serde_json::Value;
 
 const PORT: u16 = 8000;
 
 /// Directory of each server in which services, tasks and hooks can write.
-const NOTES: &str = "/var/log/shop";
+const SCRATCH_DIR: &str = "/var/log/shop";
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -36,14 +36,14 @@ interval = "100ms"
 fn start(names: &[&str], settings: &str) -> Option<Lab> {
     let lab = Lab::start(names.iter().copied())?;
     lab.install_baton();
-    for server in webs(&lab) {
-        server.copy_file(service(), "/usr/local/bin/testd");
-        server.output(&format!("install -d -m 777 {NOTES}"));
+    for server in web_servers(&lab) {
+        server.copy_file(testd_binary(), "/usr/local/bin/testd");
+        server.output(&format!("install -d -m 777 {SCRATCH_DIR}"));
         let config = format!("[groups.web]\nvars = {{ port = \"{PORT}\" }}\n{settings}");
         server.put_file("/etc/baton/node.toml", config);
     }
     lab.form_mesh();
-    let (first, count) = (&lab["web1"], webs(&lab).count());
+    let (first, count) = (&lab["web1"], web_servers(&lab).count());
     wait("all are in the group", || {
         (json(first, "status")?["groups"][0]["members"] == count).then_some(())
     });
@@ -52,16 +52,16 @@ fn start(names: &[&str], settings: &str) -> Option<Lab> {
     Some(lab)
 }
 
-fn webs(lab: &Lab) -> impl Iterator<Item = &Server> {
+fn web_servers(lab: &Lab) -> impl Iterator<Item = &LabServer> {
     lab.servers().iter().filter(|server| server.name != "lb1")
 }
 
-fn address(server: &Server) -> SocketAddr {
+fn address(server: &LabServer) -> SocketAddr {
     (server.address, PORT).into()
 }
 
-fn prober(lab: &Lab) -> Prober {
-    Prober::start_at(&webs(lab).map(address).collect::<Vec<_>>())
+fn start_prober(lab: &Lab) -> PortProber {
+    PortProber::start_at(&web_servers(lab).map(address).collect::<Vec<_>>())
 }
 
 /// Writes a good release to `/root/build` on `web1`. `more` is added to its `baton.toml`, which ends with `[ready]`.
@@ -73,8 +73,8 @@ fn build(lab: &Lab, version: &str, more: &str) {
 
 /// Runs `baton` on `web1`, which must end with this exit code.
 #[track_caller]
-fn baton(lab: &Lab, words: &str, code: i32) -> Ended {
-    lab["web1"].shell(&format!("baton {words}")).code(code)
+fn baton(lab: &Lab, args: &str, code: i32) -> ExitOutput {
+    lab["web1"].shell(&format!("baton {args}")).assert_code(code)
 }
 
 /// Builds a release, deploys it, and returns the report.
@@ -85,19 +85,19 @@ fn deploy(lab: &Lab, version: &str, more: &str, code: i32) -> String {
 }
 
 /// Returns the JSON output of a command; `None` if it fails.
-fn json(server: &Server, words: &str) -> Option<Value> {
-    serde_json::from_str(&server.shell(&format!("baton {words} -o json")).stdout).ok()
+fn json(server: &LabServer, args: &str) -> Option<Value> {
+    serde_json::from_str(&server.shell(&format!("baton {args} -o json")).stdout).ok()
 }
 
 /// Returns what a server's service answers.
 #[track_caller]
-fn page(server: &Server, path: &str) -> String {
+fn page(server: &LabServer, path: &str) -> String {
     server.output(&format!("curl --silent --fail --max-time 30 127.0.0.1:{PORT}{path}"))
 }
 
 #[track_caller]
 fn assert_version(lab: &Lab, version: &str) {
-    for server in webs(lab) {
+    for server in web_servers(lab) {
         assert_eq!(page(server, "/ready"), version, "{}", server.name);
     }
 }

@@ -1,13 +1,13 @@
 //! Changes of a configuration, and the restart that applies them.
 
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 
-use super::{PORT, baton, build, json, page, prober, start, webs};
+use super::{PORT, baton, build, json, page, start, start_prober, web_servers};
 
 /// Sets the variable `greeting` on each server, and restarts its daemon.
 fn configure(lab: &Lab, greeting: &str) {
-    for server in webs(lab) {
+    for server in web_servers(lab) {
         let vars = format!(r#"vars = {{ port = "{PORT}", greeting = "{greeting}" }}"#);
         server.output(&format!("sed -i 's/^vars = .*/{vars}/' /etc/baton/node.toml"));
         server.output("systemctl restart baton");
@@ -19,13 +19,13 @@ fn configure(lab: &Lab, greeting: &str) {
 }
 
 /// Returns the value with which a server's service runs.
-fn greeting(server: &Server) -> String {
+fn greeting(server: &LabServer) -> String {
     let process = page(server, "/pid");
     server.output(&format!(r"tr '\0' '\n' </proc/{process}/environ | sed -n 's/^GREETING=//p'"))
 }
 
 #[test]
-fn a_changed_configuration_is_named_by_the_status_and_applied_by_a_restart_under_permits() {
+fn status_reports_a_changed_configuration_and_a_rolling_restart_applies_it() {
     let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
     configure(&lab, "hello");
     build(&lab, "v1", "[run.env]\nGREETING = '${greeting}'\n");
@@ -35,11 +35,11 @@ fn a_changed_configuration_is_named_by_the_status_and_applied_by_a_restart_under
     assert_eq!(outdated(), Some(0));
     configure(&lab, "good morning");
     wait("all are named", || outdated().filter(|count| *count == 3));
-    let values = || webs(&lab).map(greeting).collect::<Vec<_>>();
+    let values = || web_servers(&lab).map(greeting).collect::<Vec<_>>();
     assert_eq!(values(), ["hello"; 3], "a daemon restarts no service");
-    let prober = prober(&lab);
+    let prober = start_prober(&lab);
     baton(&lab, "restart -g web", 0);
-    assert_eq!(prober.finish().most_down, 1);
+    assert_eq!(prober.finish().max_down, 1);
     assert_eq!(values(), ["good morning"; 3]);
     wait("none is named", || outdated().filter(|count| *count == 0));
 }

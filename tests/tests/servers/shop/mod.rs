@@ -5,15 +5,15 @@ pub mod visits;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use baton_tests::client::{Client, LoadStats};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::client::{LoadClient, LoadStats};
+use baton_tests::lab::{Lab, LabServer};
 
-pub const SCALING: &str = include_str!("../../../steps/scaling.txt");
+pub const SCALING_GUIDE: &str = include_str!("../../../steps/scaling.txt");
 
-pub const EIGHT: [&str; 9] =
+pub const EIGHT_SERVERS: [&str; 9] =
     ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];
-pub const FOUR: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
-pub const THREE: [&str; 4] = ["web1", "web2", "web3", "lb1"];
+pub const FOUR_SERVERS: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
+pub const THREE_SERVERS: [&str; 4] = ["web1", "web2", "web3", "lb1"];
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -57,7 +57,7 @@ pub struct Shop(pub Lab);
 
 impl Shop {
     /// Deploys `v1` with these settings. `config` begins the `node.toml` of each server.
-    pub fn open(
+    pub fn with_settings(
         names: &[&str],
         settings: &str,
         config: impl FnOnce(&Lab) -> String,
@@ -77,12 +77,12 @@ impl Shop {
         shop.0.install_baton();
         let config = config(&shop.0);
         shop.0["lb1"].put_file("/etc/baton/node.toml", &config);
-        for server in shop.webs() {
+        for server in shop.web_servers() {
             let group = "[groups.web]\nvars = { port = '8000' }\n";
             server.put_file("/etc/baton/node.toml", format!("{config}{group}"));
         }
         shop.0.form_mesh();
-        let members = shop.webs().count();
+        let members = shop.web_servers().count();
         shop.0["web1"].wait_for(&format!(
             "baton group show web -o json | grep -E '\"members\": ?{members}\\b'"
         ));
@@ -91,11 +91,11 @@ impl Shop {
         Some(shop)
     }
 
-    pub fn of(names: &[&str]) -> Option<Self> {
-        Self::open(names, "", |_| String::new())
+    pub fn new(names: &[&str]) -> Option<Self> {
+        Self::with_settings(names, "", |_| String::new())
     }
 
-    pub fn webs(&self) -> impl Iterator<Item = &Server> {
+    pub fn web_servers(&self) -> impl Iterator<Item = &LabServer> {
         self.0.servers().iter().filter(|it| it.name != "lb1" && it.is_on())
     }
 
@@ -110,16 +110,16 @@ impl Shop {
     }
 
     /// Sends 50 requests a second to a page that needs no database, and that no visit asks for.
-    pub fn users(&self) -> Client {
-        Client::browse_at((self.0["lb1"].address, 80).into(), "/page", 50)
+    pub fn start_load(&self) -> LoadClient {
+        LoadClient::browse_at((self.0["lb1"].address, 80).into(), "/page", 50)
     }
 
     /// Runs `baton` on `web1`, and returns all output. The command must end with this exit code.
     #[track_caller]
-    pub fn baton(&self, words: &str, code: i32) -> String {
-        let said = self.0["web1"].shell(&format!("baton {words} 2>&1")).code(code).stdout;
-        println!("$ baton {words}\n{said}");
-        said
+    pub fn baton(&self, args: &str, code: i32) -> String {
+        let output = self.0["web1"].shell(&format!("baton {args} 2>&1")).assert_code(code).stdout;
+        println!("$ baton {args}\n{output}");
+        output
     }
 
     #[track_caller]
@@ -139,7 +139,7 @@ impl Shop {
 
     /// Boots new machines with the package, and runs the user data of the page on each, as cloud-init does.
     pub fn grow(&mut self, names: &[&str], token: &str) {
-        let script = SCALING.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+        let script = SCALING_GUIDE.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
         self.0.add(names.iter().copied()).unwrap();
         for server in names.iter().map(|name| &self.0[name]) {
             Lab::install_baton_on(server);
@@ -149,17 +149,17 @@ impl Shop {
     }
 
     /// Starts a command in the background, under a name.
-    pub fn start(&self, name: &str, words: &str) {
-        let line = format!("baton {words} --timeout 5m >{name}.log 2>&1; echo $? >{name}.code");
+    pub fn start_in_background(&self, name: &str, args: &str) {
+        let line = format!("baton {args} --timeout 5m >{name}.log 2>&1; echo $? >{name}.code");
         self.0["web1"].put_file(&format!("/root/{name}.sh"), line);
         self.0["web1"].output(&format!("systemd-run --working-directory /root sh {name}.sh"));
     }
 
     /// Waits until that command has succeeded, and returns its output.
     #[track_caller]
-    pub fn await_end(&self, name: &str) -> String {
+    pub fn wait_for_command(&self, name: &str) -> String {
         let read = |kind| self.0["web1"].shell(&format!("cat {name}.{kind}")).stdout;
-        within(330, name, || !read("code").is_empty());
+        wait_until(330, name, || !read("code").is_empty());
         println!("{}", read("log"));
         assert_eq!(read("code").trim(), "0");
         read("log")
@@ -167,46 +167,54 @@ impl Shop {
 
     /// Waits until `baton status` has these words.
     #[track_caller]
-    pub fn await_status(&self, server: &str, words: &str) {
-        within(120, words, || self.0[server].shell("baton status 2>&1").stdout.contains(words));
+    pub fn wait_for_status(&self, server: &str, expected: &str) {
+        wait_until(120, expected, || {
+            self.0[server].shell("baton status 2>&1").stdout.contains(expected)
+        });
     }
 
     /// Returns the servers on which the service answers with this version.
-    pub fn running(&self, version: &str) -> Vec<String> {
-        let asked = |name: &str| {
+    pub fn servers_running(&self, version: &str) -> Vec<String> {
+        let version_on = |name: &str| {
             self.0["lb1"].shell(&format!("curl -s --max-time 1 {name}:8000/ready")).stdout
         };
-        self.webs().map(|it| it.name.clone()).filter(|name| asked(name) == version).collect()
+        self.web_servers()
+            .map(|it| it.name.clone())
+            .filter(|name| version_on(name) == version)
+            .collect()
     }
 
     #[track_caller]
     pub fn assert_all_run(&self, version: &str) {
-        assert_eq!(self.running(version), Vec::from_iter(self.webs().map(|it| it.name.clone())));
+        assert_eq!(
+            self.servers_running(version),
+            Vec::from_iter(self.web_servers().map(|it| it.name.clone()))
+        );
     }
 
     /// Returns the servers that HAProxy sends to, by its own statistics.
-    pub fn in_balancer(&self) -> Vec<String> {
-        let ask = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/haproxy/admin.sock'); \
+    pub fn servers_in_balancer(&self) -> Vec<String> {
+        let script = "import socket; s = socket.socket(socket.AF_UNIX); s.connect('/run/haproxy/admin.sock'); \
                    s.send(b'show stat -1 4 -1\\n'); print(s.makefile().read())";
-        let stats = self.0["lb1"].output(&format!("python3 -c \"{ask}\""));
+        let stats = self.0["lb1"].output(&format!("python3 -c \"{script}\""));
         let rows = stats.lines().map(|line| Vec::from_iter(line.split(',')));
-        let used = rows.filter(|it| it.len() > 18 && it[17].starts_with("UP") && it[18] != "0");
+        let used = rows.filter(|row| row.len() > 18 && row[17].starts_with("UP") && row[18] != "0");
         used.map(|it| it[1].to_owned()).collect()
     }
 }
 
 /// Waits for a condition that takes longer than the usual wait allows.
 #[track_caller]
-pub fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
+pub fn wait_until(seconds: u64, what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(seconds);
-    while !holds() {
+    while !condition() {
         assert!(Instant::now() < end, "not within {seconds} s: {what}");
         sleep(Duration::from_millis(500));
     }
 }
 
 #[track_caller]
-pub fn assert_none_failed(users: Client) -> LoadStats {
+pub fn assert_none_failed(users: LoadClient) -> LoadStats {
     let served = users.finish();
     println!("{} requests, {} of them sent again", served.requests, served.retried);
     assert_eq!(served.failed, 0, "{served:?}");

@@ -10,45 +10,45 @@ use super::Shop;
 
 impl Shop {
     /// Starts to note who answers the page `/`.
-    pub fn visitor(&self) -> Visitor {
-        let (front, (end, ended)) = (SocketAddr::from((self.0["lb1"].address, 80)), channel());
+    pub fn start_sampler(&self) -> ResponseSampler {
+        let (frontend, (end, ended)) = (SocketAddr::from((self.0["lb1"].address, 80)), channel());
         let visits = std::thread::spawn(move || {
             let pause = || ended.recv_timeout(Duration::from_millis(50));
             let turns = (0..20_000).take_while(|_| pause() == Err(RecvTimeoutError::Timeout));
-            turns.filter_map(|_| visit(front)).collect()
+            turns.filter_map(|_| sample_response(frontend)).collect()
         });
-        Visitor { end, visits }
+        ResponseSampler { stop: end, samples: visits }
     }
 }
 
 /// Page that a user has got.
 #[derive(Debug)]
-pub struct Visit {
-    pub began: Instant,
+pub struct ResponseSample {
+    pub started: Instant,
     pub server: String,
     pub version: String,
 }
 
-pub struct Visitor {
-    end: Sender<()>,
-    visits: JoinHandle<Vec<Visit>>,
+pub struct ResponseSampler {
+    stop: Sender<()>,
+    samples: JoinHandle<Vec<ResponseSample>>,
 }
 
-impl Visitor {
-    pub fn finish(self) -> Vec<Visit> {
-        drop(self.end);
-        self.visits.join().unwrap()
+impl ResponseSampler {
+    pub fn finish(self) -> Vec<ResponseSample> {
+        drop(self.stop);
+        self.samples.join().unwrap()
     }
 }
 
-pub fn visit(front: SocketAddr) -> Option<Visit> {
-    let (began, limit, mut answer) = (Instant::now(), Duration::from_secs(1), String::new());
-    let mut stream = TcpStream::connect_timeout(&front, limit).ok()?;
-    stream.set_read_timeout(Some(limit)).ok()?;
+pub fn sample_response(frontend: SocketAddr) -> Option<ResponseSample> {
+    let (began, timeout, mut response) = (Instant::now(), Duration::from_secs(1), String::new());
+    let mut stream = TcpStream::connect_timeout(&frontend, timeout).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
     stream.write_all(b"GET / HTTP/1.0\r\nHost: shop\r\n\r\n").ok()?;
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, version) = answer.split_once("\r\n\r\n")?;
+    stream.read_to_string(&mut response).ok()?;
+    let (head, version) = response.split_once("\r\n\r\n")?;
     let head = head.to_lowercase();
     let server = head.lines().find_map(|line| line.strip_prefix("x-server: "))?;
-    Some(Visit { began, server: server.to_owned(), version: version.to_owned() })
+    Some(ResponseSample { started: began, server: server.to_owned(), version: version.to_owned() })
 }

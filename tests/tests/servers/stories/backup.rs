@@ -3,7 +3,7 @@
 use baton_tests::guide::exact_steps;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::assert_kept;
+use baton_tests::released::assert_superset;
 use serde_json::Value;
 
 use super::{RELEASE, json, put_shop};
@@ -11,19 +11,19 @@ use super::{RELEASE, json, put_shop};
 const BACKUP: &str = include_str!("../../../steps/backup.txt");
 
 /// Returns servers on which nothing but the package of `web1` and the configuration is installed.
-fn servers() -> Option<Lab> {
-    let (package, lab) = (debian_package(), Lab::of_three()?);
+fn start_servers() -> Option<Lab> {
+    let (package, lab) = (debian_package(), Lab::start_three()?);
     lab.allow_ssh("web1");
     lab["web1"].install_package(&package);
-    lab.servers()[..2].iter().for_each(|it| {
-        it.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
+    lab.servers()[..2].iter().for_each(|server| {
+        server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
     });
     Some(lab)
 }
 
 /// Forms a mesh that has had these versions, and exports it.
-fn exported(versions: &[&str]) -> Option<Lab> {
-    let lab = servers()?;
+fn start_and_export(versions: &[&str]) -> Option<Lab> {
+    let lab = start_servers()?;
     let web = &lab["web1"];
     web.output("baton init acme --with web2 --witness lb1 && baton group set web --min-healthy 1s --max-unavailable 1");
     web.put_file("/root/build/baton.toml", RELEASE);
@@ -39,28 +39,28 @@ fn exported(versions: &[&str]) -> Option<Lab> {
 fn assert_served(lab: &Lab, version: &str) {
     lab.servers()[..2]
         .iter()
-        .for_each(|it| it.wait_for(&format!("[ $(curl -sf 127.0.0.1:8000) = {version} ]")));
+        .for_each(|server| server.wait_for(&format!("[ $(curl -sf 127.0.0.1:8000) = {version} ]")));
     lab["web1"].wait_for("baton status | grep -q '^All is well' && baton group list -o json | grep -q '\"serving\": *2'");
 }
 
 fn assert_history(lab: &Lab, index: &Value) {
     let (audit, web) = (index["audit"].as_array().unwrap(), &lab["web2"]);
-    assert_kept(
+    assert_superset(
         &index["audit"],
         &json(web, "audit").as_array().unwrap()[..audit.len()].into(),
         &[],
     );
-    assert_kept(&index["history"], &json(web, "rollout list -g web"), &[]);
-    assert_kept(&index["groups"][0]["policy"], &json(web, "group list")[0]["policy"], &[]);
+    assert_superset(&index["history"], &json(web, "rollout list -g web"), &[]);
+    assert_superset(&index["groups"][0]["policy"], &json(web, "group list")[0]["policy"], &[]);
 }
 
-fn index(lab: &Lab) -> Value {
+fn read_export_index(lab: &Lab) -> Value {
     serde_json::from_str(&lab["web1"].output("tar -xOf /var/backups/acme.tar index.json")).unwrap()
 }
 
 #[test]
 fn a_mesh_gets_a_new_root_key_while_its_services_keep_running() {
-    let Some(lab) = exported(&["v1", "v2"]) else { return };
+    let Some(lab) = start_and_export(&["v1", "v2"]) else { return };
     let web = &lab["web1"];
     let services = || {
         lab.servers()[..2].iter().map(|it| it.output("pgrep -f 'shop[.]js'")).collect::<Vec<_>>()
@@ -68,7 +68,7 @@ fn a_mesh_gets_a_new_root_key_while_its_services_keep_running() {
     let (before, old_keys) =
         (services(), web.output("cat /var/lib/baton/root.key /var/lib/baton/node.key"));
     let token = web.output("baton token");
-    let listed = web.shell("baton import /var/backups/acme.tar").code(2).stderr;
+    let listed = web.shell("baton import /var/backups/acme.tar").assert_code(2).stderr;
     assert!(
         listed.contains("shop@v2") && listed.contains("founder") && listed.contains("--confirm"),
         "{listed}"
@@ -77,25 +77,24 @@ fn a_mesh_gets_a_new_root_key_while_its_services_keep_running() {
     web.output("baton import /var/backups/acme.tar --confirm all && baton init acme --with web2 --witness lb1");
     assert_served(&lab, "v2");
     assert_eq!(services(), before);
-    assert_history(&lab, &index(&lab));
+    assert_history(&lab, &read_export_index(&lab));
     let new_keys = web.output("cat /var/lib/baton/root.key /var/lib/baton/node.key");
     assert!(old_keys.lines().all(|key| !new_keys.contains(key)));
-    lab["web2"].shell(&format!("echo {token} | baton join")).code(2);
+    lab["web2"].shell(&format!("echo {token} | baton join")).assert_code(2);
     lab["web2"].output("baton rollback -g web");
     assert_served(&lab, "v1");
 }
 
 #[test]
-fn after_the_loss_of_all_servers_new_ones_deploy_the_confirmed_releases_and_old_keys_have_no_power()
-{
-    let Some(old) = exported(&["v1", "v2", "v3"]) else { return };
+fn import_on_new_servers_deploys_only_confirmed_releases_and_rejects_old_keys() {
+    let Some(old) = start_and_export(&["v1", "v2", "v3"]) else { return };
     let files = old["web1"].output(
         "tar -c -C /var backups/acme.tar lib/baton/root.key lib/baton/signing.key | base64",
     );
-    let (index, releases) = (index(&old), json(&old["web1"], "releases"));
+    let (index, releases) = (read_export_index(&old), json(&old["web1"], "releases"));
     drop(old);
 
-    let lab = servers().unwrap();
+    let lab = start_servers().unwrap();
     let web = &lab["web1"];
     web.put_file("/root/files", files);
     web.output(
@@ -103,25 +102,25 @@ fn after_the_loss_of_all_servers_new_ones_deploy_the_confirmed_releases_and_old_
     );
     web.output("head -c -20000 /var/backups/acme.tar >cut.tar && sed 's/require(/Require(/' /var/backups/acme.tar >changed.tar");
     for damaged in ["cut.tar", "changed.tar", "/etc/passwd"] {
-        web.shell(&format!("baton import {damaged} --confirm all")).code(2);
+        web.shell(&format!("baton import {damaged} --confirm all")).assert_code(2);
     }
     let [import, follow] = exact_steps(BACKUP, "Import");
-    let said = import.run(&lab).code(0).stderr;
-    assert!(said.contains("v3 is not confirmed"), "{said}");
+    let output = import.run(&lab).assert_code(0).stderr;
+    assert!(output.contains("v3 is not confirmed"), "{output}");
     follow.follow(&lab, 0);
     assert_served(&lab, "v2");
     assert_history(&lab, &index);
-    assert_kept(&releases, &json(web, "releases"), &["held_by", "staged_here"]);
+    assert_superset(&releases, &json(web, "releases"), &["held_by", "staged_here"]);
     web.output("baton rollback -g web --to v1");
     assert_served(&lab, "v1");
 
-    web.shell("baton rollback -g web --to v3").code(2);
+    web.shell("baton rollback -g web --to v3").assert_code(2);
     web.output("baton release get shop@v2 --to build && BATON_KEY=$(cat old/lib/baton/signing.key) baton release sign build --version v9");
-    let refusal = web.shell("baton deploy shop-v9.release -g web").code(2).stderr;
-    assert!(refusal.contains("no key of this mesh"), "{refusal}");
+    let rejection = web.shell("baton deploy shop-v9.release -g web").assert_code(2).stderr;
+    assert!(rejection.contains("no key of this mesh"), "{rejection}");
     // With the old root key in place of the new one, nothing can be issued that the mesh accepts.
     web.output("cp old/lib/baton/root.key /var/lib/baton/root.key");
-    for order in ["token", "credential new thief --all-groups"] {
-        assert_ne!(web.shell(&format!("baton {order}")).code, 0, "{order}");
+    for args in ["token", "credential new thief --all-groups"] {
+        assert_ne!(web.shell(&format!("baton {args}")).code, 0, "{args}");
     }
 }

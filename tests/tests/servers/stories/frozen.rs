@@ -3,16 +3,19 @@
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD, assert_kept};
+use baton_tests::released::{
+    FORMAT_1_COMMIT, FORMAT_2_COMMIT, FORMAT_3_COMMIT, FORMAT_4_COMMIT, FORMAT_5_COMMIT,
+    FORMAT_6_COMMIT, ReleasedData, assert_superset,
+};
 use serde_json::Value;
 
 use super::{UPGRADES, json};
 
 fn restore(commit: &str) -> Option<Lab> {
-    let (package, lab) = (debian_package(), Lab::of_three()?);
+    let (package, lab) = (debian_package(), Lab::start_three()?);
     for server in lab.servers() {
         server.install_package(&package);
-        server.copy_file(&Frozen::archive(commit), "/root/data.tar.gz");
+        server.copy_file(&ReleasedData::archive(commit), "/root/data.tar.gz");
         let name = &server.name;
         server.output(&format!("systemctl stop baton && tar -xzf data.tar.gz && cp -a {name}/. / && chmod 755 / && systemctl daemon-reload"));
     }
@@ -20,66 +23,66 @@ fn restore(commit: &str) -> Option<Lab> {
 }
 
 /// Compares what the commands show with what those of the released program showed, and goes on from there.
-fn go_on(lab: &Lab, frozen: &Frozen) {
+fn check_restored_mesh(lab: &Lab, frozen: &ReleasedData) {
     let web = &lab["web1"];
     web.wait_for("baton status | grep -q 'any 1 may fail'");
     web.wait_for("baton status -o json | tr -d ' \\n' | grep -q '\"silent\":\\[\\]'");
     for server in lab.servers() {
         server.wait_for("baton audit | grep -q .");
         let (Value::Array(then), Value::Array(now)) =
-            (frozen.shown("audit"), json(server, "audit"))
+            (frozen.command_output("audit"), json(server, "audit"))
         else {
             panic!()
         };
-        assert_kept(&then.as_slice().into(), &now[..then.len()].into(), &[]);
+        assert_superset(&then.as_slice().into(), &now[..then.len()].into(), &[]);
     }
-    assert_kept(&frozen.shown("releases"), &json(web, "releases"), &["held_by"]);
-    assert_kept(&frozen.shown("nodes"), &json(web, "nodes"), &["addresses"]);
-    assert_kept(&frozen.shown("permits"), &json(web, "permits"), &["failure"]);
+    assert_superset(&frozen.command_output("releases"), &json(web, "releases"), &["held_by"]);
+    assert_superset(&frozen.command_output("nodes"), &json(web, "nodes"), &["addresses"]);
+    assert_superset(&frozen.command_output("permits"), &json(web, "permits"), &["failure"]);
     // A service behind a balancer learns of it at its next start, as the steps of the upgrade say.
     let mut groups = json(web, "group list");
     for group in
         groups.as_array_mut().unwrap().iter_mut().filter(|it| it["watchers"][0].is_string())
     {
         let outdated = group["outdated"].as_array_mut().unwrap();
-        outdated.retain(|it| !it.as_str().unwrap().ends_with(" (FORWARDED_ALLOW_IPS)"));
+        outdated.retain(|entry| !entry.as_str().unwrap().ends_with(" (FORWARDED_ALLOW_IPS)"));
     }
-    assert_kept(
-        &frozen.shown("group"),
+    assert_superset(
+        &frozen.command_output("group"),
         &groups,
         &["last_rollout", "serving", "unavailable", "states", "job_problems"],
     );
 
-    let serves = |version: &str| {
+    let assert_serves = |version: &str| {
         lab.servers()[..2]
             .iter()
-            .for_each(|it| assert_eq!(it.output("curl -sf 127.0.0.1:8000"), version));
+            .for_each(|server| assert_eq!(server.output("curl -sf 127.0.0.1:8000"), version));
     };
     web.output("baton rollout rollback -g web");
-    serves("v2");
+    assert_serves("v2");
     web.output("baton rollout rollback -g web --to v1");
-    serves("v1");
+    assert_serves("v1");
     web.output("baton get shop@v2 --to build && echo v5 >build/VERSION && baton deploy ./build -g web --version v5");
-    serves("v5");
+    assert_serves("v5");
 }
 
 #[test]
-fn servers_of_the_second_format_go_on() {
-    let Some(lab) = restore(SECOND) else { return };
+fn format_v2_data_still_works() {
+    let Some(lab) = restore(FORMAT_2_COMMIT) else { return };
     lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
     lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
-    let frozen = Frozen::of(SECOND);
-    go_on(&lab, &frozen);
+    let frozen = ReleasedData::unpack(FORMAT_2_COMMIT);
+    check_restored_mesh(&lab, &frozen);
     assert_eq!(json(&lab["web1"], "level")["mesh"], 2);
     lab["web1"].output("baton seed shop-v4.release");
 }
 
 #[test]
-fn servers_of_the_third_format_go_on_with_their_uploads() {
-    let Some(lab) = restore(THIRD) else { return };
+fn format_v3_data_still_works_with_uploads() {
+    let Some(lab) = restore(FORMAT_3_COMMIT) else { return };
     lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
     lab.servers()[..2].iter().for_each(|it| _ = it.output("systemctl start shop"));
-    go_on(&lab, &Frozen::of(THIRD));
+    check_restored_mesh(&lab, &ReleasedData::unpack(FORMAT_3_COMMIT));
     assert_eq!(json(&lab["web1"], "level")["mesh"], 3);
     lab["web1"].output("baton rollback -g site");
     for server in &lab.servers()[..2] {
@@ -92,7 +95,7 @@ fn servers_of_the_third_format_go_on_with_their_uploads() {
 }
 
 /// Restores a mesh that has these groups of processes, and checks the one behind nginx.
-fn go_on_behind_nginx(commit: &str, level: u8, groups: &[&str]) -> Option<Lab> {
+fn check_restored_mesh_behind_nginx(commit: &str, level: u8, groups: &[&str]) -> Option<Lab> {
     let lab = restore(commit)?;
     let (web, lb) = (&lab["web1"], &lab["lb1"]);
     lb.output("systemctl start nginx");
@@ -108,25 +111,28 @@ fn go_on_behind_nginx(commit: &str, level: u8, groups: &[&str]) -> Option<Lab> {
         );
     }
     web.wait_for("baton group list -o json >groups && grep -q '\"trouble\": *\"paused' groups && ! grep -q '\"trouble\": *\"unav' groups");
-    go_on(&lab, &Frozen::of(commit));
+    check_restored_mesh(&lab, &ReleasedData::unpack(commit));
     assert_eq!(json(web, "level")["mesh"], level);
     assert_eq!(web.output("baton run -g api -- printenv TOKEN"), "hunter2-of-api");
     lb.wait_for("curl -sf 127.0.0.1 | grep -qx greeting-of-api");
-    let reports =
-        lab.servers()[..2].iter().map(|it| it.output("ls /var/lib/baton-groups/api/uploads"));
+    let reports = lab.servers()[..2]
+        .iter()
+        .map(|server| server.output("ls /var/lib/baton-groups/api/uploads"));
     assert!(reports.collect::<String>().contains("report"));
     assert!(web.output("baton job show report -g api").contains("succeeded"));
     Some(lab)
 }
 
 #[test]
-fn servers_of_the_fourth_format_go_on_with_their_group_behind_nginx() {
-    go_on_behind_nginx(FOURTH, 4, &["api"]);
+fn format_v4_data_still_works_with_a_group_behind_nginx() {
+    check_restored_mesh_behind_nginx(FORMAT_4_COMMIT, 4, &["api"]);
 }
 
 #[test]
-fn servers_of_the_fifth_format_go_on_with_their_domain_runtime_and_key_for_ci() {
-    let Some(lab) = go_on_behind_nginx(FIFTH, 5, &["api", "chat"]) else { return };
+fn format_v5_data_still_works_with_domain_runtime_and_ci_key() {
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_5_COMMIT, 5, &["api", "chat"]) else {
+        return;
+    };
     let (web, page) =
         (&lab["web2"], "curl -sfk --resolve wiki.example:443:127.0.0.1 https://wiki.example");
     assert_eq!(lab["lb1"].output(page), "w1");
@@ -136,12 +142,15 @@ fn servers_of_the_fifth_format_go_on_with_their_domain_runtime_and_key_for_ci() 
     web.output("BATON_KEY=$(cat pipeline.key) baton --remote web1:7402 deploy ./wiki --version w2");
     assert_eq!(lab["lb1"].output(page), "w2");
     let listed = web.shell("BATON_KEY=$(cat pipeline.key) baton --remote web1 rollout list");
-    assert!(listed.code(2).stderr.contains("lacks the right"));
+    assert!(listed.assert_code(2).stderr.contains("lacks the right"));
 }
 
 #[test]
-fn servers_of_the_sixth_format_go_on_with_their_snippets_worker_and_key_that_builds() {
-    let Some(lab) = go_on_behind_nginx(SIXTH, 6, &["api", "chat", "feed"]) else { return };
+fn format_v6_data_still_works_with_snippets_worker_and_build_key() {
+    let Some(lab) = check_restored_mesh_behind_nginx(FORMAT_6_COMMIT, 6, &["api", "chat", "feed"])
+    else {
+        return;
+    };
     let (web, lb) = (&lab["web1"], &lab["lb1"]);
     let snippets = "curl -sk --resolve wiki.example:443:127.0.0.1 -w '%{http_code} %header{x-snippet}' https://wiki.example/snippet";
     assert_eq!(lb.output(snippets), "204 domain");
@@ -161,19 +170,19 @@ fn servers_of_the_sixth_format_go_on_with_their_snippets_worker_and_key_that_bui
 }
 
 #[test]
-fn servers_of_the_first_format_go_on_after_their_migration() {
-    let Some(mut lab) = restore(FIRST) else { return };
+fn format_v1_data_still_works_after_migration() {
+    let Some(mut lab) = restore(FORMAT_1_COMMIT) else { return };
     command(UPGRADES, "baton migrate").follow(&lab, 0);
     for server in lab.servers() {
         server.output("baton migrate && systemctl start baton");
     }
-    go_on(&lab, &Frozen::of(FIRST));
+    check_restored_mesh(&lab, &ReleasedData::unpack(FORMAT_1_COMMIT));
 
     // Scripts of that time give the token as an argument.
     lab.add(["web3", "web4"]).unwrap();
     let token = lab["web1"].output("baton token --uses 2");
-    ["web3", "web4"].iter().for_each(|it| lab[it].install_package(&debian_package()));
-    let warning = lab["web3"].shell(&format!("baton join {token}")).code(0).stderr;
+    ["web3", "web4"].iter().for_each(|name| lab[name].install_package(&debian_package()));
+    let warning = lab["web3"].shell(&format!("baton join {token}")).assert_code(0).stderr;
     assert!(warning.contains("other users"), "{warning}");
     lab["web4"].output(&format!(
         "systemctl stop baton && systemd-run --unit by-hand baton node --token {token}"

@@ -1,7 +1,7 @@
 //! A team that grows from two servers, and works on the servers themselves.
 
-use baton_tests::client::Client;
-use baton_tests::guide::{Step, all_steps};
+use baton_tests::client::LoadClient;
+use baton_tests::guide::{GuideStep, all_steps};
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 
@@ -56,10 +56,10 @@ fn a_team_goes_from_its_script_to_canaries_with_no_failed_request() {
     web.put_file("/root/.env.production", "STRIPE_KEY=sk_1\n");
     add_to_haproxy(&lab, HAPROXY);
     balancer.wait_for("systemctl start haproxy && curl -sf lb1");
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
 
     for step in all_steps(STEPS) {
-        let Step::Run { command, .. } = step else { panic!("{step:?} is no command") };
+        let GuideStep::Run { command, .. } = step else { panic!("{step:?} is no command") };
         if let Some((_, version)) = command.split_once("./build -g web --version ") {
             put_shop(web, "/root/build", version);
         }

@@ -1,11 +1,11 @@
 //! Five servers go from the last released package to the present one, back, and on to the new level, while users are served.
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::command;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
-use baton_tests::released::{self, assert_kept};
+use baton_tests::released::{self, assert_superset};
 use serde_json::Value;
 
 use super::{RELEASE, UPGRADES, json, put_shop};
@@ -13,7 +13,7 @@ use super::{RELEASE, UPGRADES, json, put_shop};
 const SERVERS: [&str; 5] = ["web1", "web2", "web3", "web4", "lb1"];
 
 /// A request that meets a power cut goes to another server. Two of four are off at once, so it may need several tries.
-const RETRIES: &str = r"sed -i 's/^defaults.*/&\n retries 10\n retry-on all-retryable-errors\n option redispatch 1/; s/timeout connect.*/timeout connect 300ms/; s/timeout server.*/timeout server 1s/' /etc/haproxy/haproxy.cfg";
+const ENABLE_RETRIES: &str = r"sed -i 's/^defaults.*/&\n retries 10\n retry-on all-retryable-errors\n option redispatch 1/; s/timeout connect.*/timeout connect 300ms/; s/timeout server.*/timeout server 1s/' /etc/haproxy/haproxy.cfg";
 
 /// Forms a mesh with the released package. `prepare` runs on the balancer before HAProxy starts.
 fn start(prepare: &str) -> Option<Lab> {
@@ -24,8 +24,8 @@ fn start(prepare: &str) -> Option<Lab> {
     }
     let web = &lab["web1"];
     web.output("apt-get install --yes ./old.deb");
-    lab.servers()[..4].iter().for_each(|it| {
-        it.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
+    lab.servers()[..4].iter().for_each(|server| {
+        server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
     });
     lab.allow_ssh("web1");
     web.output("baton init acme --with web2 --with web3 --with web4 --witness lb1 && baton group set web --min-healthy 1s");
@@ -45,36 +45,36 @@ fn deploy(lab: &Lab, version: &str) {
 fn assert_served(lab: &Lab, version: &str) {
     lab.servers()[..4]
         .iter()
-        .for_each(|it| assert_eq!(it.output("curl -sf 127.0.0.1:8000"), version));
+        .for_each(|server| assert_eq!(server.output("curl -sf 127.0.0.1:8000"), version));
 }
 
 /// Returns the servers that have the present program.
-fn upgraded(lab: &Lab) -> Vec<&str> {
-    let is_upgraded = |it: &&Server| it.output("baton level highest") == "7";
+fn upgraded_servers(lab: &Lab) -> Vec<&str> {
+    let is_upgraded = |it: &&LabServer| it.output("baton level highest") == "7";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
 }
 
 /// Upgrades two servers, deploys, rolls back, and downgrades them.
-fn there_and_back(lab: &Lab) {
+fn upgrade_and_downgrade_two_servers(lab: &Lab) {
     let web = &lab["web1"];
     web.output("baton upgrade new.deb --only web1,web2");
-    assert_eq!(upgraded(lab), ["web1", "web2"]);
-    let refusal = web.shell("baton level raise").code(2).stderr;
-    assert!(refusal.contains("the upgrade is missing on"), "{refusal}");
+    assert_eq!(upgraded_servers(lab), ["web1", "web2"]);
+    let rejection = web.shell("baton level raise").assert_code(2).stderr;
+    assert!(rejection.contains("the upgrade is missing on"), "{rejection}");
     deploy(lab, "v2");
     web.output("baton rollout rollback -g web");
     assert_served(lab, "v1");
     // A repeated command must not bring the new version back.
     for _ in 0..2 {
         web.output("baton upgrade /var/lib/baton/previous.deb --only web1,web2");
-        assert_eq!(upgraded(lab), [""; 0]);
+        assert_eq!(upgraded_servers(lab), [""; 0]);
     }
 }
 
 /// Asserts that all servers are at the new level, and have the audit log that began with `audit`, and all rollouts.
 fn assert_history(lab: &Lab, audit: &Value) {
     let (then, now) = (audit.as_array().unwrap(), json(&lab["web1"], "audit"));
-    assert_kept(audit, &now.as_array().unwrap()[..then.len()].into(), &[]);
+    assert_superset(audit, &now.as_array().unwrap()[..then.len()].into(), &[]);
     for server in lab.servers() {
         wait("the same audit log", || {
             (json(server, "audit") == json(&lab["web1"], "audit")).then_some(())
@@ -88,18 +88,21 @@ fn assert_history(lab: &Lab, audit: &Value) {
 }
 
 #[test]
-fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_request() {
+fn upgrade_downgrade_and_level_raise_fail_no_request_on_five_servers() {
     let Some(lab) = start("true") else { return };
-    let (web, client) = (&lab["web1"], Client::browse((lab["lb1"].address, 80).into(), 50));
-    there_and_back(&lab);
+    let (web, client) = (&lab["web1"], LoadClient::browse((lab["lb1"].address, 80).into(), 50));
+    upgrade_and_downgrade_two_servers(&lab);
     let audit = json(web, "audit");
-    let said = web.output("baton upgrade new.deb 2>&1");
-    assert!(said.contains("It rises by itself") && said.contains("baton level raise"), "{said}");
+    let output = web.output("baton upgrade new.deb 2>&1");
+    assert!(
+        output.contains("It rises by itself") && output.contains("baton level raise"),
+        "{output}"
+    );
     deploy(&lab, "v3");
     let status = json(web, "status");
     let follower = lab.servers()[1..4]
         .iter()
-        .find(|it| !status["voters"].as_array().unwrap().contains(&it.name.as_str().into()))
+        .find(|server| !status["voters"].as_array().unwrap().contains(&server.name.as_str().into()))
         .unwrap();
 
     follower.output(
@@ -110,8 +113,8 @@ fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_req
     command(UPGRADES, "baton level raise").follow(&lab, 0);
     deploy(&lab, "v4");
     assert_history(&lab, &audit);
-    let refusal = web.shell("baton upgrade old.deb").code(2).stderr;
-    assert!(refusal.contains("too old"), "{refusal}");
+    let rejection = web.shell("baton upgrade old.deb").assert_code(2).stderr;
+    assert!(rejection.contains("too old"), "{rejection}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
     follower.wait_for("journalctl -u baton | grep -q 'format version 7'");
     // With a disk from before the rise, the old daemon starts.
@@ -125,10 +128,10 @@ fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_req
 }
 
 #[test]
-fn power_cuts_in_an_upgrade_and_in_the_rise_of_the_level_fail_no_request() {
-    let Some(lab) = start(RETRIES) else { return };
-    let (web, client) = (&lab["web1"], Client::browse((lab["lb1"].address, 80).into(), 50));
-    there_and_back(&lab);
+fn power_cuts_during_upgrade_and_level_raise_fail_no_request() {
+    let Some(lab) = start(ENABLE_RETRIES) else { return };
+    let (web, client) = (&lab["web1"], LoadClient::browse((lab["lb1"].address, 80).into(), 50));
+    upgrade_and_downgrade_two_servers(&lab);
     let audit = json(web, "audit");
     let upgrade = "dpkg-deb -x new.deb new && systemd-run --same-dir new/usr/bin/baton upgrade --here new.deb";
     let moments =
@@ -142,7 +145,7 @@ fn power_cuts_in_an_upgrade_and_in_the_rise_of_the_level_fail_no_request() {
         web.output(&format!("baton upgrade new.deb --only {name}"));
     }
     web.output("baton upgrade new.deb");
-    assert_eq!(upgraded(&lab), SERVERS);
+    assert_eq!(upgraded_servers(&lab), SERVERS);
     deploy(&lab, "v3");
 
     // The leader goes, unless it is the balancer, and one more server: with that, the mesh may have lost its quorum.

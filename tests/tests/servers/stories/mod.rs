@@ -11,12 +11,12 @@ mod nginx;
 mod upgrade;
 mod users_data;
 
-use baton_tests::client::Client;
-use baton_tests::github::Github;
+use baton_tests::binaries::run;
+use baton_tests::client::LoadClient;
+use baton_tests::github::FakeGithub;
 use baton_tests::guide::{exact_steps, steps};
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::package::debian_package;
-use baton_tests::programs::run;
 
 const OPERATION: &str = include_str!("../../../steps/operation.txt");
 const UPGRADES: &str = include_str!("../../../steps/upgrades.txt");
@@ -28,7 +28,7 @@ require('http').createServer((_, response) => response.end(version)).listen(proc
 const RELEASE: &str = "service = 'shop'\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n";
 
 /// Forms a mesh of `web1`, `web2` and `lb1`, after `prepare` has run for each web server. `web3` is not in it yet.
-fn start(prepare: impl Fn(&Server)) -> Option<Lab> {
+fn start(prepare: impl Fn(&LabServer)) -> Option<Lab> {
     let package = debian_package();
     let lab = Lab::start(["web1", "web2", "web3", "lb1"])?;
     lab.allow_ssh("web1");
@@ -40,13 +40,13 @@ fn start(prepare: impl Fn(&Server)) -> Option<Lab> {
     Some(lab)
 }
 
-fn put_shop(server: &Server, directory: &str, version: &str) {
+fn put_shop(server: &LabServer, directory: &str, version: &str) {
     server.put_file(&format!("{directory}/shop.js"), SHOP);
     server.put_file(&format!("{directory}/VERSION"), version);
 }
 
 #[track_caller]
-fn json(server: &Server, command: &str) -> serde_json::Value {
+fn json(server: &LabServer, command: &str) -> serde_json::Value {
     serde_json::from_str(&server.output(&format!("baton {command} -o json"))).unwrap()
 }
 
@@ -56,7 +56,7 @@ fn add_to_haproxy(lab: &Lab, text: &str) {
 }
 
 #[test]
-fn a_team_moves_from_its_own_scripts_to_baton_grows_and_leaves_again() {
+fn team_moves_from_its_own_scripts_to_baton_grows_and_uninstalls_it() {
     let unit = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=node shop.js 8000\n";
     let Some(lab) = start(|server| {
         put_shop(server, "/srv/shop", "v1");
@@ -80,14 +80,14 @@ fn a_team_moves_from_its_own_scripts_to_baton_grows_and_leaves_again() {
     web.output("baton adopt shop.service -g web --persist uploads,.env --with web2 --balancer lb1");
     balancer.output("sed -i 's/^listen shop/listen store/' /etc/haproxy/haproxy.cfg && systemctl reload haproxy");
     balancer.output("baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg");
-    let client = Client::browse((balancer.address, 80).into(), 20);
+    let client = LoadClient::browse((balancer.address, 80).into(), 20);
 
     for server in &lab.servers()[..2] {
         server.output("printf v2 >/srv/shop/VERSION && baton guard -- systemctl restart shop");
     }
     put_shop(web, "/root/build", "v3");
-    let refusal = web.shell("baton deploy ./build -g web").code(2).stderr;
-    assert!(refusal.contains("baton deploy /srv/shop -g web"), "{refusal}");
+    let rejection = web.shell("baton deploy ./build -g web").assert_code(2).stderr;
+    assert!(rejection.contains("baton deploy /srv/shop -g web"), "{rejection}");
     web.output("baton deploy /srv/shop -g web && baton plan ./build -g web");
     lab["web3"].output("systemctl stop shop && rm /srv/shop/shop.js");
     lab["web3"].put_file("/etc/baton/node.toml", web.output("cat /etc/baton/node.toml"));
@@ -135,7 +135,7 @@ fn a_new_server_starts_its_adopted_unit_although_the_daemon_dies_just_before() {
 }
 
 #[test]
-fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
+fn two_groups_follow_one_branch_one_after_the_other_behind_one_balancer() {
     let groups = "[groups.web]\nvars = { port = '8000' }\n[groups.api]\nvars = { port = '9000' }\n";
     let Some(lab) = start(|server| server.put_file("/etc/baton/node.toml", groups)) else { return };
     let (web, balancer) = (&lab["web1"], &lab["lb1"]);
@@ -169,7 +169,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     balancer.wait_for("baton doctor | grep 'web1: cannot deploy what it follows for web'");
     assert!(web.output("baton logs -g web --server web3").contains("Started"));
 
-    let github = Github::start_for(web);
+    let github = FakeGithub::start_for(web);
     publish(&github, "v2", RELEASE);
     let [follow_releases] = exact_steps(RELEASES, "Each GitHub release");
     follow_releases.follow(&lab, 0);
@@ -177,7 +177,7 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
 }
 
 /// Publishes a version of the shop as a release with an archive. `definition` is its `baton.toml`.
-fn publish(github: &Github, version: &str, definition: &str) {
+fn publish(github: &FakeGithub, version: &str, definition: &str) {
     let directory = tempfile::tempdir().unwrap();
     let files = [("shop.js", SHOP), ("VERSION", version), ("baton.toml", definition)];
     for (name, text) in files {
@@ -186,7 +186,7 @@ fn publish(github: &Github, version: &str, definition: &str) {
     let archive = directory.path().join(format!("shop-{version}.tar.gz"));
     let mut tar = Command::new("tar");
     tar.current_dir(&directory).arg("-czf").arg(&archive).args(files.map(|(name, _)| name));
-    run(&mut tar).code(0);
+    run(&mut tar).assert_code(0);
     github.publish(version, &"a".repeat(40));
     github.attach(&archive);
 }

@@ -4,34 +4,34 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use baton_tests::client::Client;
+use baton_tests::client::LoadClient;
 use baton_tests::guide::command;
-use baton_tests::lab::{Lab, Server};
+use baton_tests::lab::{Lab, LabServer};
 use baton_tests::package::debian_package;
 use serde_json::Value;
 
 use super::{UPGRADES, put_shop};
 
 /// Change that makes a package look like an earlier version, with another program.
-const OLDER: &str =
+const MAKE_OLDER: &str =
     "echo >>files/usr/bin/baton && sed -i 's/^Version: .*/Version: 0.0.9-1/' files/DEBIAN/control";
 
 /// Makes `NAME.deb` of the package under test, after a change to its files in `files`.
-fn repack(server: &Server, name: &str, change: &str) {
+fn repack(server: &LabServer, name: &str, change: &str) {
     server.output(&format!(
         "rm -rf files && dpkg-deb -R baton_0.7.0-1_amd64.deb files && {change} && dpkg-deb -Znone --build files {name}.deb"
     ));
 }
 
 /// Returns the checksum of the program that the daemon of each server runs.
-fn programs(lab: &Lab) -> Vec<String> {
+fn daemon_checksums(lab: &Lab) -> Vec<String> {
     let running = "cksum </proc/$(systemctl show --value -p MainPID baton)/exe";
     lab.servers().iter().map(|server| server.output(running)).collect()
 }
 
 /// Returns the most voters whose daemons were down at the same time, as seen from outside until `is_over`.
-fn most_down(voters: &[&Server], is_over: &AtomicBool) -> usize {
-    let is_down = |server: &&&Server| TcpStream::connect((server.address, 7401)).is_err();
+fn max_voters_down(voters: &[&LabServer], is_over: &AtomicBool) -> usize {
+    let is_down = |server: &&&LabServer| TcpStream::connect((server.address, 7401)).is_err();
     let (mut most, until) = (0, Instant::now() + Duration::from_secs(900));
     while !is_over.load(Relaxed) && Instant::now() < until {
         most = voters.iter().filter(is_down).count().max(most);
@@ -46,7 +46,7 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
     let Some(lab) = Lab::start(["web1", "web2"]) else { return };
     let web = &lab["web1"];
     web.copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
-    repack(web, "old", OLDER);
+    repack(web, "old", MAKE_OLDER);
     web.output("apt-get install --yes ./old.deb");
     for server in lab.servers() {
         server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n");
@@ -57,37 +57,41 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
     web.put_file("/root/build/baton.toml", super::RELEASE);
     web.output("baton deploy ./build -g web --version v1");
     let services = || lab.servers().iter().map(|it| it.output("pgrep -f 'shop[.]js'")).collect();
-    let (before, old): (Vec<_>, _) = (services(), programs(&lab));
+    let (before, old): (Vec<_>, _) = (services(), daemon_checksums(&lab));
 
     web.output("baton upgrade baton_0.7.0-1_amd64.deb");
     let new = web.output("dpkg-deb -x baton_0.7.0-1_amd64.deb new && cksum <new/usr/bin/baton");
     assert!(!old.contains(&new));
-    assert_eq!(programs(&lab), [new.as_str(); 2]);
+    assert_eq!(daemon_checksums(&lab), [new.as_str(); 2]);
     assert_eq!(services(), before);
 }
 
 #[test]
-fn the_only_server_is_upgraded_and_its_refusals_name_its_group() {
+fn single_server_upgrades_and_its_rejections_name_its_group() {
     let Some(lab) = Lab::start(["web1"]) else { return };
     let web = &lab["web1"];
     web.copy_file(&debian_package(), "/root/baton_0.7.0-1_amd64.deb");
-    repack(web, "old", OLDER);
+    repack(web, "old", MAKE_OLDER);
     web.output("apt-get install --yes ./old.deb");
     web.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n");
     put_shop(web, "/root/build", "v1");
     web.put_file("/root/build/baton.toml", super::RELEASE);
     web.output("baton init acme && baton group set web --min-healthy 1s && baton deploy ./build -g web --version v1");
     for command in ["guard -- true", "restart -g web", "deploy ./build -g web --version v2"] {
-        let refusal = web.shell(&format!("baton {command}")).code(2).stderr;
-        assert!(refusal.contains("baton group set web --allow-downtime"), "{refusal}");
-        assert_eq!(refusal.contains("--second-port"), !command.starts_with("guard"), "{refusal}");
+        let rejection = web.shell(&format!("baton {command}")).assert_code(2).stderr;
+        assert!(rejection.contains("baton group set web --allow-downtime"), "{rejection}");
+        assert_eq!(
+            rejection.contains("--second-port"),
+            !command.starts_with("guard"),
+            "{rejection}"
+        );
     }
 
-    let (service, old) = (web.output("pgrep -f 'shop[.]js'"), programs(&lab));
+    let (service, old) = (web.output("pgrep -f 'shop[.]js'"), daemon_checksums(&lab));
     web.output("baton upgrade baton_0.7.0-1_amd64.deb");
-    assert_ne!(programs(&lab), old);
+    assert_ne!(daemon_checksums(&lab), old);
     web.output("baton upgrade /var/lib/baton/previous.deb");
-    assert_eq!((web.output("pgrep -f 'shop[.]js'"), programs(&lab)), (service, old));
+    assert_eq!((web.output("pgrep -f 'shop[.]js'"), daemon_checksums(&lab)), (service, old));
 }
 
 #[test]
@@ -96,15 +100,15 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     let Some(lab) = Lab::start(["web1", "web2", "web3", "web4", "lb1"]) else { return };
     let web = &lab["web1"];
     web.copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
-    repack(web, "old", OLDER);
+    repack(web, "old", MAKE_OLDER);
     repack(
         web,
         "broken",
         "echo x >>files/usr/bin/baton && sed -i 's|^ExecStart=.*|& --listen nowhere|' $(find files -name baton.service)",
     );
     web.output("apt-get install --yes ./old.deb");
-    lab.servers()[..4].iter().for_each(|it| {
-        it.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
+    lab.servers()[..4].iter().for_each(|server| {
+        server.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n")
     });
     lab.allow_ssh("web1");
     web.output("baton init acme --with web2 --with web3 --with web4 --witness lb1 && baton group set web --min-healthy 1s");
@@ -120,17 +124,17 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     let status: Value = serde_json::from_str(&web.output("baton status -o json")).unwrap();
     let voters: Vec<_> =
         status["voters"].as_array().unwrap().iter().map(|it| &lab[it.as_str().unwrap()]).collect();
-    let (old, new) = (programs(&lab), web.output("cksum <new/usr/bin/baton"));
+    let (old, new) = (daemon_checksums(&lab), web.output("cksum <new/usr/bin/baton"));
     let (client, is_over) =
-        (Client::browse((lab["lb1"].address, 80).into(), 50), AtomicBool::new(false));
+        (LoadClient::browse((lab["lb1"].address, 80).into(), 50), AtomicBool::new(false));
     let most_down = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| most_down(&voters, &is_over));
+        let watcher = scope.spawn(|| max_voters_down(&voters, &is_over));
         let steps = scope.spawn(|| upgrade_in_steps(&lab, &old)).join();
         is_over.store(true, Relaxed);
         steps.unwrap();
         watcher.join().unwrap()
     });
-    assert_eq!(programs(&lab), [new.as_str(); 5]);
+    assert_eq!(daemon_checksums(&lab), [new.as_str(); 5]);
     assert!(
         voters.len() == 3 && most_down <= 1,
         "{most_down} of {} voters were down at once",
@@ -138,7 +142,7 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
     );
 
     web.output("baton upgrade /var/lib/baton/previous.deb --only web2");
-    assert_eq!(programs(&lab)[1], old[1]);
+    assert_eq!(daemon_checksums(&lab)[1], old[1]);
     let served = client.finish();
     eprintln!("{served:?}; at most {most_down} of the voters down");
     assert_eq!(served.failed, 0, "{served:?}");
@@ -146,16 +150,16 @@ fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first(
 
 fn upgrade_in_steps(lab: &Lab, old: &[String]) {
     let web = &lab["web1"];
-    let refusal = web.shell("baton upgrade broken.deb").code(3).stderr;
-    assert!(refusal.contains("runs the old version"), "{refusal}");
-    assert_eq!(programs(lab), old);
+    let rejection = web.shell("baton upgrade broken.deb").assert_code(3).stderr;
+    assert!(rejection.contains("runs the old version"), "{rejection}");
+    assert_eq!(daemon_checksums(lab), old);
 
     // Two versions side by side, with a rollout.
     command(UPGRADES, "baton upgrade ./baton_0.7.0-1_amd64.deb --server").follow(lab, 0);
     put_shop(web, "/root/build", "v2");
     web.output("baton deploy ./build -g web --version v2 --no-wait");
-    web.shell("baton upgrade baton_0.7.0-1_amd64.deb").code(5);
+    web.shell("baton upgrade baton_0.7.0-1_amd64.deb").assert_code(5);
     web.output("baton rollout show -g web --wait");
     let [_, all] = baton_tests::guide::exact_steps(UPGRADES, "Upgrade");
-    assert!(all.run(lab).code(0).stderr.contains("web2 has this binary already"));
+    assert!(all.run(lab).assert_code(0).stderr.contains("web2 has this binary already"));
 }

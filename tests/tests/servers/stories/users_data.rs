@@ -1,7 +1,7 @@
 //! Uploads and databases from the last released package go through an upgrade, the ways back, and the end of baton.
 
 use crate::containers::volumes;
-use baton_tests::lab::{Lab, Server, System};
+use baton_tests::lab::{Lab, LabImage, LabServer};
 use baton_tests::package::debian_package;
 use baton_tests::released;
 
@@ -33,7 +33,7 @@ const APP: &str = "service = 'app'\n[run]\ncommand = ['php', '-S', '0.0.0.0:${po
 
 /// Server with the same page twice: as a site of files, and as a process.
 struct Shop<'a> {
-    server: &'a Server,
+    server: &'a LabServer,
     visits: u32,
 }
 
@@ -60,19 +60,19 @@ impl Shop<'_> {
 
     /// Asserts that both have all their data, and can write.
     #[track_caller]
-    fn visit(&mut self, version: &str) {
+    fn assert_data_is_intact(&mut self, version: &str) {
         self.visits += 1;
         for port in [80, 8000] {
-            let answer = self.server.output(&format!("curl -s localhost:{port}/visit.php"));
-            assert_eq!(answer, format!("{version} {0} {0}", self.visits), "port {port}");
+            let response = self.server.output(&format!("curl -s localhost:{port}/visit.php"));
+            assert_eq!(response, format!("{version} {0} {0}", self.visits), "port {port}");
         }
     }
 }
 
 #[test]
-fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_end_of_baton() {
+fn site_keeps_its_data_through_upgrade_downgrade_level_raise_and_unadopt() {
     let package = debian_package();
-    let Some(lab) = Lab::start_with(System::Applications, ["web1"]) else { return };
+    let Some(lab) = Lab::start_with(LabImage::Applications, ["web1"]) else { return };
     let (server, mut shop) = (&lab["web1"], Shop { server: &lab["web1"], visits: 0 });
     server.copy_file(&package, "/root/new.deb");
     server.copy_file(&released::package(), "/root/old.deb");
@@ -87,13 +87,13 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
         server.wait_for(&format!("baton group set {group} --allow-downtime --min-healthy 1s"));
     }
     shop.deploy("v1");
-    shop.visit("v1");
+    shop.assert_data_is_intact("v1");
     let stored = || server.output("cd /var/lib/baton/releases && find */*/tree | sort");
 
     shop.upgrade("new.deb");
-    shop.visit("v1");
+    shop.assert_data_is_intact("v1");
     shop.deploy("v2");
-    shop.visit("v2");
+    shop.assert_data_is_intact("v2");
     assert!(!stored().contains("site.sqlite"), "a stored release was changed: {}", stored());
     assert_eq!(server.output("stat -c '%a %G' /srv/app"), "755 root");
     let paths = server.output("baton group show site; baton group show app");
@@ -103,56 +103,56 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
     );
     server.output("tar -c /var/www/site.baton-data | tar -t | grep 'site.sqlite.d/site.sqlite$'");
     shop.on_both("rollback");
-    shop.visit("v1");
+    shop.assert_data_is_intact("v1");
 
     shop.upgrade("old.deb");
-    shop.visit("v1");
+    shop.assert_data_is_intact("v1");
     shop.on_both("rollback --to v2");
-    shop.visit("v2");
+    shop.assert_data_is_intact("v2");
 
     shop.upgrade("new.deb");
-    shop.visit("v2");
+    shop.assert_data_is_intact("v2");
     server.output("baton level raise");
     server.output("echo by hand >/var/www/site/hotfix.txt");
-    let said = shop.deploy("v3");
+    let output = shop.deploy("v3");
     assert!(
-        said.contains("note: on web1, these files were written in /var/www/site")
-            && said.contains("hotfix.txt"),
-        "{said}"
+        output.contains("note: on web1, these files were written in /var/www/site")
+            && output.contains("hotfix.txt"),
+        "{output}"
     );
-    shop.visit("v3");
+    shop.assert_data_is_intact("v3");
 
     server.output("timeout -s KILL 1.5 baton unadopt -g site || true");
     server.wait_for("baton status | grep 'interrupted on web1.*baton unadopt -g site'");
-    shop.visit("v3");
+    shop.assert_data_is_intact("v3");
     server.output("baton unadopt -g site && ! test -L /var/www/site -o -e /var/www/.site.baton");
-    shop.visit("v3");
+    shop.assert_data_is_intact("v3");
     server.output("grep old /var/www/site.baton-data/before-*/old.html && grep hand /var/www/site.baton-data/edited-*/hotfix.txt");
 }
 
 #[test]
-fn the_data_of_a_container_from_0_5_0_outlives_an_update() {
+fn container_data_from_0_5_0_outlives_an_update() {
     let (package, names) = (debian_package(), ["web1", "web2"]);
     let Some(lab) = Lab::start(names) else { return };
     // Each server is a mesh of its own, with one of the engines.
     for (server, engine) in lab.servers().iter().zip(["docker", "podman"]) {
         server.copy_file(&package, "/root/new.deb");
-        server.install_package(&released::package_of(released::FIFTH));
-        let shop = volumes::Shop::found(server, engine);
+        server.install_package(&released::package_of(released::FORMAT_5_COMMIT));
+        let shop = volumes::VolumeShop::init(server, engine);
         shop.deploy("v1");
-        shop.write("data");
+        shop.write_marker("data");
         shop.insert_row("/www/shop.db", "before the upgrade");
         server.output("baton upgrade new.deb");
         server.wait_for("baton status | grep '^All is well'");
         server.output("baton level raise");
         assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
         // A group that has worked so far gets no new refusal.
-        let said = shop.deploy("v2");
+        let output = shop.deploy("v2");
         assert!(
-            said.contains("warning: on web") && said.contains("/www/shop.db outside"),
-            "{said}"
+            output.contains("warning: on web") && output.contains("/www/shop.db outside"),
+            "{output}"
         );
-        shop.assert_has("v2", &["data"]);
+        shop.assert_version_and_markers("v2", &["data"]);
         assert_eq!(shop.rescued_row("/www/shop.db"), "before the upgrade");
     }
 }

@@ -6,7 +6,7 @@ mod once;
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 
-use crate::groups::typed;
+use crate::groups::run_on_laptop;
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -48,18 +48,18 @@ fn start(options: &str) -> Option<Lab> {
     lab[LAPTOP].output("systemd-run -p RuntimeMaxSec=900 node /tmp/database.js");
     lab[LAPTOP].put_in_project("baton.toml", RELEASE);
     lab[LAPTOP].put_in_project("shop.js", SHOP);
-    typed(
+    run_on_laptop(
         &lab,
         &format!("baton group create web --port 8000 {options} --yes >~/create.log 2>&1"),
         0,
     );
-    typed(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    run_on_laptop(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
     Some(lab)
 }
 
 /// Waits for a new entry of the worker with `once` that fits a pattern, and returns its server.
 #[track_caller]
-fn next_beat(lab: &Lab, pattern: &str) -> String {
+fn wait_for_beat(lab: &Lab, pattern: &str) -> String {
     let known = lab[LAPTOP].output("wc -l </tmp/record");
     let last = format!("sed 1,{known}d /tmp/record | grep '^/beat/{pattern}'");
     lab[LAPTOP].wait_for(&last);

@@ -2,19 +2,19 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{next_beat, start};
-use crate::groups::typed;
+use super::{start, wait_for_beat};
+use crate::groups::run_on_laptop;
 
 #[test]
-fn one_process_writes_through_an_update_a_rollback_reboots_and_a_cut() {
+fn once_worker_never_overlaps_through_update_rollback_reboots_and_partition() {
     let Some(lab) = start("--servers web2,web3") else { return };
-    next_beat(&lab, "web./v1");
-    typed(&lab, "echo >>shop.js && baton deploy --version v2", 0);
-    next_beat(&lab, "web./v2");
-    typed(&lab, "baton rollback", 0);
-    next_beat(&lab, "web./v1");
-    typed(&lab, "baton guard --all --reboot", 0);
-    let holder = next_beat(&lab, "web./v1");
+    wait_for_beat(&lab, "web./v1");
+    run_on_laptop(&lab, "echo >>shop.js && baton deploy --version v2", 0);
+    wait_for_beat(&lab, "web./v2");
+    run_on_laptop(&lab, "baton rollback", 0);
+    wait_for_beat(&lab, "web./v1");
+    run_on_laptop(&lab, "baton guard --all --reboot", 0);
+    let holder = wait_for_beat(&lab, "web./v1");
     let other = if holder == "web2" { "web3" } else { "web2" };
 
     // The server still reaches the database, and after its reboot it has no quorum either.
@@ -22,11 +22,11 @@ fn one_process_writes_through_an_update_a_rollback_reboots_and_a_cut() {
         .map(|server| (&lab[server], format!("blackhole {}", lab[holder.as_str()].address)));
     cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route add {route}")));
     lab["web1"].wait_for(&format!("baton status | grep 'baton server off {holder}'"));
-    next_beat(&lab, &holder);
+    wait_for_beat(&lab, &holder);
     lab[holder.as_str()].reboot();
     lab[holder.as_str()].wait_for("systemctl is-active baton-web:worker-mail");
     lab["web1"].output(&format!("baton server off {holder}"));
-    next_beat(&lab, other);
+    wait_for_beat(&lab, other);
     cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route del {route}")));
     lab["web1"].wait_for("baton status | grep '^All is well'");
 
@@ -37,7 +37,7 @@ fn one_process_writes_through_an_update_a_rollback_reboots_and_a_cut() {
 }
 
 #[test]
-fn a_command_for_all_servers_stops_at_a_failure_and_goes_on_from_there() {
+fn guard_all_stops_at_a_failure_and_resumes_from_there() {
     let Some(lab) = start("--servers web1,web2,web3") else { return };
     let command = "baton guard --all -- sh -c 'echo run >>/tmp/runs; ! cat /tmp/fault 2>/dev/null'";
     let runs = || {
@@ -45,16 +45,16 @@ fn a_command_for_all_servers_stops_at_a_failure_and_goes_on_from_there() {
             .map(|server| lab[server].output("touch /tmp/runs; wc -l </tmp/runs"))
     };
     lab["web2"].output("echo the disk is full >/tmp/fault");
-    let said = typed(&lab, command, 4);
+    let output = run_on_laptop(&lab, command, 4);
     assert!(
-        said.contains("stopped at 1 of 3") && said.contains("web2: the disk is full"),
-        "{said}"
+        output.contains("stopped at 1 of 3") && output.contains("web2: the disk is full"),
+        "{output}"
     );
     assert_eq!(runs(), ["1", "1", "0"]);
-    let said = typed(&lab, "baton guard --all -- true", 4);
-    assert!(said.contains("baton return web2"), "{said}");
+    let output = run_on_laptop(&lab, "baton guard --all -- true", 4);
+    assert!(output.contains("baton return web2"), "{output}");
     lab["web2"].output("rm /tmp/fault");
-    typed(&lab, command, 0);
+    run_on_laptop(&lab, command, 0);
     assert_eq!(runs(), ["1", "2", "1"]);
-    next_beat(&lab, "web[12]");
+    wait_for_beat(&lab, "web[12]");
 }

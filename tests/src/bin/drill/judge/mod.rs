@@ -8,10 +8,10 @@ use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::operator::{Claim, Facet};
+use crate::environment::DrillEnvironment;
+use crate::operator::{Facet, PageClaim};
 use crate::project::CLOSED_TEXT;
-use crate::site::Site;
-use crate::users::{Purpose, Users, Visit};
+use crate::users::{RequestPurpose, UserRequest, Users};
 
 /// Time for which a fifth of the requests may fail beside "All is well". The regular visit comes each minute, and looks twice.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(90);
@@ -20,7 +20,7 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(90);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Time of requests that shows what the users get, and the time within which a new server gets one of them.
-const SAMPLE: Duration = Duration::from_secs(2);
+const SAMPLE_DURATION: Duration = Duration::from_secs(2);
 const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,35 +48,35 @@ impl Display for Violation {
     }
 }
 
-pub type Verdict<T = ()> = Result<T, Violation>;
+pub type JudgeResult<T = ()> = Result<T, Violation>;
 
 pub struct Judge<'a> {
-    site: &'a Site<'a>,
+    site: &'a DrillEnvironment<'a>,
     users: Users,
     began: Instant,
     /// Times in which requests may fail. The last one may be open.
-    excuses: Mutex<Vec<(Instant, Option<Instant>)>>,
-    claims: Mutex<BTreeMap<Facet, Claim>>,
+    grace_periods: Mutex<Vec<(Instant, Option<Instant>)>>,
+    claims: Mutex<BTreeMap<Facet, PageClaim>>,
     /// Orders that machines had when they were deleted.
     deleted_orders: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Judge<'a> {
-    pub fn new(site: &'a Site<'a>, users: Users) -> Self {
-        let (excuses, claims, deleted_orders) = Default::default();
-        Self { site, users, began: Instant::now(), excuses, claims, deleted_orders }
+    pub fn new(site: &'a DrillEnvironment<'a>, users: Users) -> Self {
+        let (grace_periods, claims, deleted_orders) = Default::default();
+        Self { site, users, began: Instant::now(), grace_periods, claims, deleted_orders }
     }
 
     /// Lets requests fail from now until all is well again.
-    pub fn excuse(&self) {
-        let mut excuses = self.excuses.lock().unwrap();
-        if excuses.last().is_none_or(|(_, end)| end.is_some()) {
-            excuses.push((Instant::now(), None));
+    pub fn start_grace_period(&self) {
+        let mut grace_periods = self.grace_periods.lock().unwrap();
+        if grace_periods.last().is_none_or(|(_, end)| end.is_some()) {
+            grace_periods.push((Instant::now(), None));
         }
     }
 
     /// Notes the orders on a machine that is about to be deleted.
-    pub fn forget(&self, name: &str) {
+    pub fn record_deleted_orders(&self, name: &str) {
         self.deleted_orders.lock().unwrap().extend(self.orders_on(name));
     }
 
@@ -89,9 +89,9 @@ impl<'a> Judge<'a> {
     }
 
     /// Notes what commands that ran at the same time have said. If two have changed one facet, either may have won.
-    pub fn hear(&self, changes: &[(Facet, Option<Claim>)]) {
+    pub fn record_claims(&self, changes: &[(Facet, Option<PageClaim>)]) {
         let mut claims = self.claims.lock().unwrap();
-        claims.retain(|_, claim| !matches!(claim, Claim::Some(..)));
+        claims.retain(|_, claim| !matches!(claim, PageClaim::Some(..)));
         for (facet, claim) in changes {
             claims.remove(facet);
             if changes.iter().filter(|(other, _)| other == facet).count() == 1 {
@@ -106,7 +106,7 @@ impl<'a> Judge<'a> {
         (visits.len(), visits.iter().filter(|visit| visit.has_failed()).count())
     }
 
-    fn describe(&self, visit: &Visit) -> String {
+    fn describe(&self, visit: &UserRequest) -> String {
         let (at, text) = (
             self.site.terminal.seconds(visit.began),
             Vec::from_iter(visit.text.split_whitespace()).join(" "),
@@ -119,7 +119,7 @@ impl<'a> Judge<'a> {
         )
     }
 
-    fn violation(&self, rule: Rule, what: &str, visits: &[&Visit]) -> Verdict {
+    fn violation(&self, rule: Rule, what: &str, visits: &[&UserRequest]) -> JudgeResult {
         let (Some(first), Some(last)) = (visits.first(), visits.last()) else { return Ok(()) };
         Err(Violation(
             rule,
@@ -132,11 +132,11 @@ impl<'a> Judge<'a> {
         ))
     }
 
-    pub fn served(&self) -> Verdict {
-        let (visits, excuses) =
-            (self.users.since(self.began), self.excuses.lock().unwrap().clone());
-        let is_excused = |visit: &Visit| {
-            excuses
+    pub fn check_served(&self) -> JudgeResult {
+        let (visits, grace_periods) =
+            (self.users.since(self.began), self.grace_periods.lock().unwrap().clone());
+        let is_excused = |visit: &UserRequest| {
+            grace_periods
                 .iter()
                 .any(|(from, to)| visit.ended >= *from && to.is_none_or(|to| visit.began <= to))
         };
@@ -147,7 +147,7 @@ impl<'a> Judge<'a> {
         )
     }
 
-    pub fn kept(&self) -> Verdict {
+    pub fn check_kept(&self) -> JudgeResult {
         if let Some(leak) = self.site.terminal.leak() {
             return Err(Violation(Rule::Kept, leak));
         }
@@ -161,7 +161,7 @@ impl<'a> Judge<'a> {
             (server.name.as_str(), BTreeSet::from_iter(self.orders_on(&server.name)))
         }));
         let deleted = self.deleted_orders.lock().unwrap();
-        let is_lost = |visit: &&Visit| {
+        let is_lost = |visit: &&UserRequest| {
             let order = visit.path.split_once('?').unwrap().1;
             // A container does not know its server.
             let mut own = ledgers
@@ -169,8 +169,9 @@ impl<'a> Judge<'a> {
                 .filter(|(name, _)| visit.fact("server").is_none_or(|server| server == **name));
             !deleted.contains(order) && !own.any(|(_, orders)| orders.contains(order))
         };
-        let confirmed =
-            visits.iter().filter(|visit| visit.purpose == Purpose::Order && !visit.has_failed());
+        let confirmed = visits
+            .iter()
+            .filter(|visit| visit.purpose == RequestPurpose::Order && !visit.has_failed());
         self.violation(
             Rule::Kept,
             "confirmed orders that are on no disk",
@@ -179,8 +180,8 @@ impl<'a> Judge<'a> {
     }
 
     /// Looks for values of variables in what baton has stored for people.
-    pub fn kept_in_records(&self) -> Verdict {
-        for words in [
+    pub fn check_records(&self) -> JudgeResult {
+        for args in [
             "audit",
             "events",
             "rollout list -g web",
@@ -188,38 +189,38 @@ impl<'a> Judge<'a> {
             "env list -g web",
             "status -o json",
         ] {
-            self.site.show(&format!("baton {words}"));
+            self.site.query(&format!("baton {args}"));
         }
         for server in self.site.machines() {
-            self.site.terminal.inspect(
+            self.site.terminal.check_for_leak(
                 &format!("{}$ journalctl -u baton", server.name),
                 &server.shell("journalctl -u baton; journalctl -t sudo").stdout,
             );
         }
-        self.kept()
+        self.check_kept()
     }
 
     /// Returns the requests that have begun and ended in the next seconds.
-    fn sample(&self) -> Vec<Visit> {
+    fn sample(&self) -> Vec<UserRequest> {
         let from = Instant::now();
-        sleep(SAMPLE);
+        sleep(SAMPLE_DURATION);
         self.users.since(from).into_iter().filter(|visit| visit.began >= from).collect()
     }
 
-    pub fn done(&self) -> Verdict {
+    pub fn check_done(&self) -> JudgeResult {
         let (from, visits, claims) =
             (Instant::now(), self.sample(), self.claims.lock().unwrap().clone());
-        let pages = || visits.iter().filter(|visit| visit.purpose == Purpose::Page);
+        let pages = || visits.iter().filter(|visit| visit.purpose == RequestPurpose::Page);
         for claim in claims.values() {
-            let against = match claim {
-                Claim::All(fact, value) => Vec::from_iter(
+            let contradicting = match claim {
+                PageClaim::All(fact, value) => Vec::from_iter(
                     pages().filter(|page| page.fact(fact).is_some_and(|other| other != value)),
                 ),
-                Claim::None(fact, value) => {
+                PageClaim::None(fact, value) => {
                     Vec::from_iter(pages().filter(|page| page.fact(fact) == Some(value)))
                 }
-                Claim::Some(..) if self.site.has_fault() => continue,
-                Claim::Some(fact, value) => {
+                PageClaim::Some(..) if self.site.has_fault() => continue,
+                PageClaim::Some(fact, value) => {
                     while !self
                         .users
                         .since(from)
@@ -232,19 +233,23 @@ impl<'a> Judge<'a> {
                                 format!("no page has {fact}={value}"),
                             ));
                         }
-                        sleep(SAMPLE);
+                        sleep(SAMPLE_DURATION);
                     }
                     continue;
                 }
             };
-            self.violation(Rule::Done, &format!("pages that contradict {claim:?}"), &against)?;
+            self.violation(
+                Rule::Done,
+                &format!("pages that contradict {claim:?}"),
+                &contradicting,
+            )?;
         }
         Ok(())
     }
 
     /// Asks `baton status`, and judges its verdict. Returns its text unless all is well.
-    pub fn look(&self) -> Verdict<Option<String>> {
-        let status = self.site.show("baton status").text;
+    pub fn check_status(&self) -> JudgeResult<Option<String>> {
+        let status = self.site.query("baton status").text;
         // Two servers have a problem that the drill leaves them with: no voter may fail.
         let lacks_only_a_voter = status.contains("1 problem needs you\n")
             && status.contains("members  2, 2 connected")
@@ -268,7 +273,7 @@ impl<'a> Judge<'a> {
             let own = || visits.iter().filter(|visit| times.contains(&visit.ended));
             own().filter(|visit| visit.has_failed()).count() * 5 >= own().count()
         };
-        if (0..6).all(is_bad_in) && !self.are_users_content() {
+        if (0..6).all(is_bad_in) && !self.are_users_served() {
             let what = format!(
                 "after {DIAGNOSIS_TIMEOUT:?}, baton status still says:\n{status}\nfailed requests"
             );
@@ -282,33 +287,33 @@ impl<'a> Judge<'a> {
     }
 
     /// Returns whether the users get the shop now.
-    fn are_users_content(&self) -> bool {
+    fn are_users_served(&self) -> bool {
         let visits = self.sample();
-        !visits.is_empty() && !visits.iter().any(Visit::has_failed)
+        !visits.is_empty() && !visits.iter().any(UserRequest::has_failed)
     }
 
     /// Waits until the users get the shop, and ends the excuse for failed requests.
-    pub fn await_users(&self) -> Verdict {
-        while !self.are_users_content() {
+    pub fn await_users(&self) -> JudgeResult {
+        while !self.are_users_served() {
             if self.began.elapsed() > RECOVERY_TIMEOUT {
                 return Err(Violation(Rule::Served, "the site does not open".to_owned()));
             }
         }
-        self.end_excuse(Instant::now());
+        self.end_grace_period(Instant::now());
         Ok(())
     }
 
-    fn end_excuse(&self, at: Instant) {
-        if let Some((_, end @ None)) = self.excuses.lock().unwrap().last_mut() {
+    fn end_grace_period(&self, at: Instant) {
+        if let Some((_, end @ None)) = self.grace_periods.lock().unwrap().last_mut() {
             *end = Some(at);
         }
     }
 
     /// Waits until baton names a problem, or the users do not notice the fault.
-    pub fn await_diagnosis(&self) -> Verdict {
+    pub fn await_diagnosis(&self) -> JudgeResult {
         let began = Instant::now();
-        while !self.are_users_content() && began.elapsed() < RECOVERY_TIMEOUT {
-            if let Some(status) = self.look()? {
+        while !self.are_users_served() && began.elapsed() < RECOVERY_TIMEOUT {
+            if let Some(status) = self.check_status()? {
                 self.site.terminal.note(&status);
                 break;
             }

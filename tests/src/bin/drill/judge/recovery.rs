@@ -4,51 +4,49 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::{Judge, RECOVERY_TIMEOUT, Rule, Verdict, Violation};
+use super::{Judge, JudgeResult, RECOVERY_TIMEOUT, Rule, Violation};
 use crate::advice;
+use crate::environment::PACKAGE;
 use crate::operator::Facet;
-use crate::project::{FATAL, is_bad};
-use crate::site::PACKAGE;
-use crate::terminal::until;
-use crate::users::Visit;
+use crate::project::{FATAL_COLOR, is_bad};
+use crate::terminal::interrupt_after;
+use crate::users::UserRequest;
 
 /// Time for which a problem may end by itself, before the operator runs the next fix.
-const NEXT_FIX_AFTER: Duration = Duration::from_secs(12);
+const FIX_DELAY: Duration = Duration::from_secs(12);
 
 impl Judge<'_> {
     /// Follows baton's advice until all is well, no rollout is under way, and the users agree.
-    pub fn settle(&self) -> Verdict {
+    pub fn settle(&self) -> JudgeResult {
         let (began, mut last_fix, mut tried, mut noted) =
             (Instant::now(), Instant::now(), BTreeSet::new(), String::new());
         loop {
-            let status = self.look()?;
+            let status = self.check_status()?;
             match &status {
                 None if self.is_at_rest()? => return Ok(()),
                 None => last_fix = Instant::now(),
                 Some(status) => {
-                    let trouble = String::from_iter(
+                    let problems = String::from_iter(
                         status
                             .lines()
                             .take(1)
                             .chain(status.split_once("\nWhat ").map(|parts| parts.1))
                             .map(|part| format!("{part}\n")),
                     );
-                    if std::mem::replace(&mut noted, trouble.clone()) != trouble {
-                        self.site.terminal.note(&format!("baton status: {trouble}"));
+                    if std::mem::replace(&mut noted, problems.clone()) != problems {
+                        self.site.terminal.note(&format!("baton status: {problems}"));
                     }
-                    if last_fix.elapsed() > NEXT_FIX_AFTER
-                        && self.run_next_fix(&trouble, &mut tried)
-                    {
+                    if last_fix.elapsed() > FIX_DELAY && self.run_next_fix(&problems, &mut tried) {
                         last_fix = Instant::now();
                     }
                 }
             }
             if began.elapsed() > RECOVERY_TIMEOUT {
                 let is_false_alarm =
-                    status.is_some() && tried.is_empty() && self.are_users_content();
+                    status.is_some() && tried.is_empty() && self.are_users_served();
                 let (rule, status) = (
                     if is_false_alarm { Rule::True } else { Rule::WayOut },
-                    self.site.show("baton status").text,
+                    self.site.query("baton status").text,
                 );
                 return Err(Violation(
                     rule,
@@ -62,7 +60,7 @@ impl Judge<'_> {
     }
 
     /// Returns whether no rollout is under way and the users are content. Ends the excuse for failed requests then.
-    fn is_at_rest(&self) -> Verdict<bool> {
+    fn is_at_rest(&self) -> JudgeResult<bool> {
         let status = self.site.json("status");
         let group = &status["groups"][0];
         let has_ended =
@@ -72,7 +70,7 @@ impl Judge<'_> {
         }
         let (from, visits, release) =
             (Instant::now(), self.sample(), group["version"].as_str().unwrap_or_default());
-        if visits.is_empty() || visits.iter().any(Visit::has_failed) {
+        if visits.is_empty() || visits.iter().any(UserRequest::has_failed) {
             return Ok(false);
         }
         let others = Vec::from_iter(
@@ -91,32 +89,33 @@ impl Judge<'_> {
             &format!("all is well with {release}, and other releases answer"),
             &others,
         )?;
-        let is_fatal = visits.iter().any(|visit| visit.fact("color") == Some(&FATAL.to_string()));
+        let is_fatal =
+            visits.iter().any(|visit| visit.fact("color") == Some(&FATAL_COLOR.to_string()));
         if !is_bad(release) && !is_fatal {
-            self.end_excuse(from);
+            self.end_grace_period(from);
         }
         Ok(true)
     }
 
     /// Runs the first command of the advice that has not run yet, and returns whether there was one.
-    fn run_next_fix(&self, trouble: &str, tried: &mut BTreeSet<String>) -> bool {
+    fn run_next_fix(&self, problems: &str, tried: &mut BTreeSet<String>) -> bool {
         let commands = |text: &str| {
-            advice::commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
+            advice::suggested_commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
         };
         let (shows, mut fixes): (Vec<_>, Vec<_>) =
-            commands(trouble).into_iter().partition(|command| advice::only_shows(command));
+            commands(problems).into_iter().partition(|command| advice::is_diagnostic(command));
         for show in BTreeSet::from_iter(shows) {
-            let shown = self.site.show(&show).text;
+            let shown = self.site.query(&show).text;
             self.site.terminal.note(&format!("{show}: {shown}"));
             fixes.extend(
-                commands(&shown).into_iter().filter(|command| !advice::only_shows(command)),
+                commands(&shown).into_iter().filter(|command| !advice::is_diagnostic(command)),
             );
         }
         let Some(fix) = fixes.into_iter().find(|fix| tried.insert(fix.clone())) else {
             return false;
         };
         if fix.contains("--allow-downtime") {
-            self.excuse();
+            self.start_grace_period();
         }
         let changes = [
             ("rollback", Facet::Release),
@@ -124,17 +123,17 @@ impl Judge<'_> {
             ("env", Facet::Color),
             ("--port", Facet::Port),
         ];
-        self.hear(&Vec::from_iter(
+        self.record_claims(&Vec::from_iter(
             changes
                 .into_iter()
                 .filter(|(word, _)| fix.contains(word))
                 .map(|(_, facet)| (facet, None)),
         ));
         // At a terminal, with a yes to each question.
-        self.site.terminal.type_in(
+        self.site.terminal.run_and_record(
             self.site.laptop(),
             &format!("echo y | TERM=dumb script -qec \"{fix}\" /dev/null"),
-            until(RECOVERY_TIMEOUT / 2),
+            interrupt_after(RECOVERY_TIMEOUT / 2),
         );
         true
     }

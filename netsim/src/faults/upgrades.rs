@@ -1,0 +1,40 @@
+//! Upgrades and downgrades of the daemons, at any moment.
+
+use core::time::Duration;
+
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_protocol::node::LEVEL_RISE_DELAY;
+
+use crate::engine::event::Host;
+use crate::engine::world::World;
+
+/// Longest time for which a daemon is down while its package is replaced.
+const UPGRADE_DOWNTIME_MAX: Duration = Duration::from_secs(2);
+
+impl World {
+    /// Gives a host the daemon of another level, without a permit. Returns whether that is a change.
+    pub(crate) fn install(&mut self, host: Host, level: Level) -> bool {
+        if self.hosts[host].config.level == level || self.hosts[host].lost {
+            return false;
+        }
+        self.note(&format!("host {host} gets a daemon of level {level}"));
+        let down = self.random_up_to(UPGRADE_DOWNTIME_MAX);
+        self.crash_for(host, down);
+        // In some meshes the week passes in a minute, so that the level rises by itself.
+        let skipped = if self.shape.has_short_week { LEVEL_RISE_DELAY - 60 } else { 0 };
+        let upgraded_at = UnixTime(self.wall_clock(host).0.saturating_sub(skipped));
+        let machine = &mut self.hosts[host];
+        (machine.config.level, machine.config.upgraded_at) = (level, upgraded_at);
+        machine.installed_at = self.now;
+        true
+    }
+
+    /// Upgrades a host that is too old for the mesh, as its status tells people to.
+    pub(crate) fn upgrade_if_too_old(&mut self, host: Host) {
+        if self.checker.is_too_old(&self.hosts[host]) {
+            self.tally.record("daemon too old for the mesh");
+            self.install(host, Level::HIGHEST);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Commands that measure the error guard.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use anyhow::ensure;
+use baton_netsim::{GuardTrial, GuardTrialOutcome};
+
+use crate::for_each_seed;
+
+/// Rises of the share of failed requests that are tried, in thousandths.
+const ERROR_RATE_INCREASES: [u64; 7] = [1_000, 500, 200, 100, 50, 20, 10];
+
+/// Rolls out good releases, and fails if more than one in 1,000 goes back.
+pub fn false_alarms(seeds: Range<u64>, threads: usize) -> anyhow::Result<()> {
+    let outcomes = run_trials(GuardTrial::Good, seeds.clone(), threads)?;
+    outcomes.iter().for_each(|(end, seeds)| println!("{end:?}: {}", seeds.len()));
+    let wrong = outcomes.get(&GuardTrialOutcome::RolledBack).cloned().unwrap_or_default();
+    for seed in &wrong {
+        println!("# rolled back with --seed {seed}\n{}", GuardTrial::Good.scenario(*seed));
+    }
+    ensure!(
+        wrong.len() * 1_000 <= seeds.count(),
+        "more than one good release in 1,000 was rolled back"
+    );
+    Ok(())
+}
+
+/// Prints how many bad releases are stopped, down to the first rise at which half of them are not.
+pub fn sensitivity(seeds: u64, threads: usize) -> anyhow::Result<()> {
+    for (rate, errors) in [1, 10, 100].into_iter().flat_map(|rate| [(rate, 0), (rate, 20)]) {
+        print!("{rate} a second, {} % fail anyway:", errors / 10);
+        for rise in ERROR_RATE_INCREASES {
+            let outcomes =
+                run_trials(GuardTrial::Bad { rate, errors, rise }, 1..seeds + 1, threads)?;
+            let stopped = seeds - outcomes.get(&GuardTrialOutcome::Done).map_or(0, Vec::len) as u64;
+            print!("  +{} %: {stopped} of {seeds}", rise / 10);
+            if 2 * stopped <= seeds {
+                break;
+            }
+        }
+        println!();
+    }
+    Ok(())
+}
+
+/// Returns the seeds that have led to each end.
+fn run_trials(
+    trial: GuardTrial,
+    seeds: Range<u64>,
+    threads: usize,
+) -> anyhow::Result<BTreeMap<GuardTrialOutcome, Vec<u64>>> {
+    let (mut outcomes, mut broken) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    for_each_seed(
+        seeds,
+        threads,
+        |seed| trial.run(seed),
+        |seed, end| {
+            match end {
+                Ok(end) => outcomes.entry(end).or_default().push(seed),
+                Err(failure) => {
+                    eprintln!("# --seed {seed}: {}\n{}", failure.reason, trial.scenario(seed));
+                    broken += 1;
+                }
+            }
+            true
+        },
+    );
+    ensure!(
+        broken == 0,
+        "{broken} seeds broke a property; rolled back: {:?}",
+        outcomes.get(&GuardTrialOutcome::RolledBack)
+    );
+    Ok(outcomes)
+}

@@ -1,0 +1,53 @@
+//! Consensus: each term has one leader, and a voter's id belongs to one node forever. A voter that returns under its
+//! old id has forgotten its votes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{NodeId, Term, VoterId};
+use baton_mesh::consensus::VoterRole;
+use baton_protocol::node::Node;
+use baton_rollout::cluster::ClusterState;
+
+use crate::engine::event::Host;
+
+/// Leader of each term, and node of each voter's id.
+#[derive(Debug, Default)]
+pub(super) struct ElectionHistory {
+    leaders: BTreeMap<Term, Host>,
+    nodes: BTreeMap<VoterId, NodeId>,
+    current_voters: BTreeSet<VoterId>,
+    former_voters: BTreeSet<VoterId>,
+}
+
+impl ElectionHistory {
+    /// Checks after an input that no other host leads in the same term as `host`.
+    pub(super) fn check_single_leader(&mut self, host: Host, daemon: &Node) -> Result<(), String> {
+        let Some(VoterRole::Leader { term }) = daemon.voter().map(|voter| voter.role()) else {
+            return Ok(());
+        };
+        let first = *self.leaders.entry(term).or_insert(host);
+        if first == host {
+            return Ok(());
+        }
+        Err(format!("election: hosts {first} and {host} both lead in term {term}"))
+    }
+
+    /// Checks the voters' ids after a change of the log.
+    pub(super) fn check(&mut self, cluster: &ClusterState) -> Result<(), String> {
+        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        for (voter, node) in allotted.chain(cluster.voters().all()) {
+            let first = *self.nodes.entry(voter).or_insert(node);
+            if first != node {
+                return Err(format!("voters: the id {voter} of one node is given to another"));
+            }
+        }
+        let current = cluster.voters().all().map(|(voter, _)| voter).collect_set();
+        self.former_voters.extend(self.current_voters.difference(&current));
+        if let Some(voter) = current.intersection(&self.former_voters).next() {
+            return Err(format!("voters: the id {voter} has left the voters and is back"));
+        }
+        self.current_voters = current;
+        Ok(())
+    }
+}
